@@ -30,17 +30,17 @@ pub(crate) fn main(args: &InitArgs, settings: &Settings) -> anyhow::Result<anyho
         |pair: &String| KEPT_SETTINGS.contains(&pair.split('=').next().unwrap_or_default().trim());
     ensure!(
         settings.set.iter().all(is_kept),
-        "init takes --set only for {}; change other settings in the file afterwards",
+        "init accepts --set only for {}; change other settings in the file afterwards",
         KEPT_SETTINGS.join(", ")
     );
     let site = Site::find(settings)?;
     let file = site.file.display();
     let is_replaced = site.file.exists();
     if is_replaced && !args.force {
-        let question = format!("{file} exists. Replace it, and keep the old one beside it?");
+        let question = format!("{file} already exists. Replace it and keep a backup copy?");
         ensure!(
             confirm(&question)?,
-            "{file} exists; name another file with --config, or replace it with --force"
+            "{file} already exists; choose another file with --config, or replace it with --force"
         );
     }
     let answers = Answers::collect(args, &site)?;
@@ -53,8 +53,9 @@ pub(crate) fn main(args: &InitArgs, settings: &Settings) -> anyhow::Result<anyho
 /// The file appears whole, and only if a relay would take it.
 fn write(site: &Site, text: &str, is_replaced: bool) -> anyhow::Result<()> {
     let file = &site.file;
-    let unwritable =
-        || format!("cannot write {}; use sudo, or name another file with --config", file.display());
+    let unwritable = || {
+        format!("cannot write {}; use sudo, or choose another file with --config", file.display())
+    };
     fs::create_dir_all(site.directory()).with_context(unwritable)?;
     let mut draft = NamedTempFile::new_in(site.directory()).with_context(unwritable)?;
     draft.write_all(text.as_bytes()).with_context(unwritable)?;
@@ -65,7 +66,7 @@ fn write(site: &Site, text: &str, is_replaced: bool) -> anyhow::Result<()> {
     if is_replaced {
         let old = free_name(file);
         fs::copy(file, &old).with_context(unwritable)?;
-        terminal::say(format_args!("the old configuration is in {}", old.display()));
+        terminal::say(format_args!("saved the old configuration as {}", old.display()));
         draft.persist(file).with_context(unwritable)?;
     } else {
         draft.persist_noclobber(file).with_context(unwritable)?;

@@ -15,10 +15,10 @@ use crate::args::{InitArgs, RelayPurpose};
 use crate::commands::terminal;
 
 const PURPOSES: &str = "\
-  public    everyone may read and write
-  private   only invited members may read and write
-  personal  it collects your events and those of your follows, and only you may write
-Which relay do you want?";
+  public    anyone can read and write
+  private   only invited members can read and write
+  personal  backs up your events and your follows' events; only you can write
+What type of relay do you want?";
 
 /// Enough of an npub to recognise it, and too little to give away a secret key.
 const NPUB_CHARS_SHOWN: usize = 12;
@@ -38,12 +38,12 @@ impl Answers {
             Some(purpose) => purpose,
             None => answer(None, "public, private or personal", PURPOSES, |text| {
                 RelayPurpose::from_str(text, true)
-                    .map_err(|_| anyhow!("write one of the three words"))
+                    .map_err(|_| anyhow!("enter public, private or personal"))
             })?,
         };
         let is_personal = purpose == RelayPurpose::Personal;
         ensure!(is_personal || args.from.is_none(), "--from is only for a personal relay");
-        let question = "Which domain or address leads to this machine, such as relay.example.com?";
+        let question = "What is this machine's domain or IP address (e.g. relay.example.com)?";
         let route = answer(args.domain.as_deref(), "--domain", question, |text| {
             Route::new(text, read_address(text)?, site)
         })?;
@@ -52,12 +52,12 @@ impl Answers {
         let owner = answer(args.owner.as_deref(), "--owner", question, read_owner)?;
         let mut indexer = None;
         if is_personal {
-            let question = "Which relay has your relay list? Many are on wss://purplepag.es.";
+            let question = "Which relay has your relay list (many are on wss://purplepag.es)?";
             indexer = Some(answer(args.from.as_deref(), "--from", question, read_address)?);
         }
         // Whoever has given all that is needed as flags is asked nothing.
         let name = if args.name.is_some() || (is_interactive() && args.domain.is_none()) {
-            let question = format!("What is the relay's name? [{}]", address.host());
+            let question = format!("What should the relay be called? [{}]", address.host());
             answer(args.name.as_deref(), "--name", &question, read_name)?
         } else {
             String::new()
@@ -69,7 +69,7 @@ impl Answers {
 
 fn read_address(text: &str) -> anyhow::Result<RelayAddress> {
     let address = RelayAddress::read(text)?;
-    ensure!(!address.url().contains(['?', '#']), "a relay's URL has no ? or #");
+    ensure!(!address.url().contains(['?', '#']), "a relay URL cannot contain ? or #");
     Ok(address)
 }
 
@@ -84,15 +84,15 @@ fn read_owner(text: &str) -> anyhow::Result<PubKey> {
     let start = &npub[..NPUB_CHARS_SHOWN];
     if is_interactive() {
         let question = format!(
-            "A key in hex may be your secret key, and the relay will publish it.\n\
-             Does your app show a public key that begins with {start}?"
+            "This hex key may be your secret key, and the relay would publish it.\n\
+             Does the public key in your app start with {start}?"
         );
-        ensure!(confirm(&question)?, "copy the key that begins with npub1 from your app");
+        ensure!(confirm(&question)?, "copy the key that starts with npub1 from your app");
     } else {
         terminal::warn(format_args!(
-            "--owner is in hex, so it may be your secret key, and the relay will publish it. Unless your \
-             app shows a public key that begins with {start}, do not start the relay: delete the file, \
-             and run init with your npub"
+            "--owner is in hex, so it may be your secret key, and the relay will publish it. \
+             Check that the public key in your app starts with {start}. If not, do not start the \
+             relay: delete the file and run init again with your npub"
         ));
     }
     Ok(owner)
@@ -100,7 +100,7 @@ fn read_owner(text: &str) -> anyhow::Result<PubKey> {
 
 fn read_name(text: &str) -> anyhow::Result<String> {
     ensure!(!has_secret(text), SECRET_KEY);
-    ensure!(!text.contains(char::is_control), "a name is one line of text");
+    ensure!(!text.contains(char::is_control), "the name must be a single line of text");
     Ok(text.trim().to_owned())
 }
 
@@ -120,13 +120,13 @@ fn answer<T>(
     }
     ensure!(
         is_interactive(),
-        "{flag} is missing, and there is no terminal to ask on; write for example\n  \
+        "{flag} is missing, and there is no terminal to prompt on. For example:\n  \
          zeolite-relay init private --domain relay.example.com --owner npub1..."
     );
     loop {
         match read(&ask(question)?) {
             Ok(value) => return Ok(value),
-            Err(error) => terminal::say(format_args!("That does not work: {error}")),
+            Err(error) => terminal::say(format_args!("Invalid answer: {error}")),
         }
     }
 }
@@ -143,7 +143,7 @@ fn ask(question: &str) -> anyhow::Result<String> {
     write!(io::stderr(), "{question} ")?;
     let mut line = String::new();
     if io::stdin().read_line(&mut line)? == 0 {
-        bail!("the input has ended; nothing was written");
+        bail!("input ended before all questions were answered; nothing was written");
     }
     Ok(line.trim().to_owned())
 }

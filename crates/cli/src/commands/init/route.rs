@@ -62,7 +62,7 @@ impl Route {
     pub(super) fn new(typed: &str, mut address: RelayAddress, site: &Site) -> anyhow::Result<Self> {
         ensure!(
             !host_ip(&address).is_some_and(|ip| ip.is_unspecified()) && address.port() != 0,
-            "no app can connect to {address}; write a name or an address of this machine"
+            "no app can connect to {address}; use this machine's host name or IP address"
         );
         let transport = Transport::of(&address);
         // A URL drops the port 80, so only the text tells whether it was asked for.

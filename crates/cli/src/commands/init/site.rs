@@ -83,9 +83,7 @@ fn read_given(file: &Path, settings: &Settings) -> anyhow::Result<Resolved> {
     }
     match load(file, settings) {
         Err(_) if without_file.is_given("db") => Ok(without_file),
-        loaded => loaded.context(
-            "name the store with --db, since the file that would be replaced cannot be read",
-        ),
+        loaded => loaded.context("the existing file cannot be read, so name the store with --db"),
     }
 }
 

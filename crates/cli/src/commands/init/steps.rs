@@ -19,10 +19,12 @@ pub(super) fn describe(answers: &Answers, site: &Site) -> String {
         Installation::Container => start_container(answers, site),
         // A reload cannot change `listen`.
         Installation::Service if site.is_running() && keeps_listen => {
-            format!("The relay still runs with its old settings. Apply the file:\n     {program} reload")
+            format!("The relay is still running with its old settings. Apply the new \
+                ones:\n     {program} reload")
         }
         Installation::Plain if site.is_running() => format!(
-            "A relay runs on this store. Stop it, and start it with the file:\n     {program}"
+            "A relay is already running on this store. Stop it, then start it with the new \
+             file:\n     {program}"
         ),
         // The service may run on another store, and `start` would leave it so.
         Installation::Service => {
@@ -33,11 +35,11 @@ pub(super) fn describe(answers: &Answers, site: &Site) -> String {
     let url = answers.route.address.url();
     let last = match answers.purpose {
         RelayPurpose::Public => {
-            format!("Add {url} to your app, and see how the relay is doing:\n     {program} status")
+            format!("Add {url} to your Nostr app, then check on the relay:\n     {program} status")
         }
-        RelayPurpose::Private => format!("Invite somebody:\n     {program} invite"),
+        RelayPurpose::Private => format!("Invite someone:\n     {program} invite"),
         RelayPurpose::Personal => format!(
-            "Add {url} to your app, and watch the relay fill itself:\n     {program} status"
+            "Add {url} to your Nostr app, then watch the initial sync:\n     {program} status"
         ),
     };
     let mut text = format!("Wrote {}. Next:\n", site.file.display());
@@ -48,7 +50,8 @@ pub(super) fn describe(answers: &Answers, site: &Site) -> String {
     }
     if site.installation == Installation::Plain && Path::new(SERVICE_FILE).exists() {
         text += &format!(
-            "\nThe installed service reads {SERVICE_FILE}; for that, run `sudo zeolitectl init`.\n"
+            "\nThe installed service reads {SERVICE_FILE} instead. To configure the service, run \
+             `sudo zeolitectl init`.\n"
         );
     }
     text.trim_end().to_owned()
@@ -64,7 +67,8 @@ fn start_container(answers: &Answers, site: &Site) -> String {
         Transport::Proxy | Transport::Anonymous => format!("127.0.0.1:{port}"),
     };
     let mut text = format!(
-        "Start a container with this file. One that runs does not read it, so remove that first (`docker rm -f relay`):\n     \
+        "Start a container with this file. A running container will not pick it up, so remove it \
+         first (`docker rm -f relay`):\n     \
          docker run -d --name relay --log-driver local -p {published}:{port} -v events:/data -e ZEOLITE_CONFIG={file} zeolite"
     );
     if route.transport == Transport::Proxy {
@@ -73,7 +77,9 @@ fn start_container(answers: &Answers, site: &Site) -> String {
             _ => "any".to_owned(),
         };
         text += &format!(
-            "\n   With compose.yaml, which has Caddy, set CONFIG={file} and SIZE_LIMIT={size_limit} in .env instead, run `docker compose up -d --force-recreate`, and skip the next step."
+            "\n   If you use compose.yaml, which includes Caddy, set CONFIG={file} and \
+             SIZE_LIMIT={size_limit} in .env instead, run `docker compose up -d \
+             --force-recreate`, and skip the next step."
         );
     }
     text
@@ -90,20 +96,24 @@ fn connect(route: &Route, site: &Site) -> Option<String> {
     let is_reached = route.is_listening_at_url() || site.installation == Installation::Container;
     Some(match route.transport {
         Transport::Proxy => format!(
-            "Let Caddy add TLS. Install it, put these lines into /etc/caddy/Caddyfile, and run `sudo systemctl restart caddy`:\n     \
+            "Set up TLS with Caddy. Install it, add these lines to /etc/caddy/Caddyfile, and run \
+             `sudo systemctl restart caddy`:\n     \
              {address} {{\n         reverse_proxy {target}\n     }}"
         ),
         Transport::Anonymous if address.host().ends_with(".onion") && !address.is_tls() => format!(
-            "Let Tor forward to the relay. In /etc/tor/torrc, this line must follow the HiddenServiceDir of your address; then run `sudo systemctl restart tor`:\n     \
+            "Point Tor at the relay. In /etc/tor/torrc, add this line after your onion service's \
+             HiddenServiceDir, then run `sudo systemctl restart tor`:\n     \
              HiddenServicePort {port} {target}"
         ),
         Transport::Loopback if is_reached => return None,
         Transport::Direct if is_reached => format!(
-            "Everybody who can reach port {port} of this machine can connect, without encryption. Let your firewall open it to your own network.\n   \
-             Some apps, most of all those in a browser, need wss://; docs/tls.md shows how to add it."
+            "Anyone who can reach port {port} on this machine can connect, without encryption. In \
+             your firewall, open the port to your own network only.\n   \
+             Some apps, especially web apps, require wss://; see docs/tls.md to set up TLS."
         ),
         _ => format!(
-            "The relay listens on {}, so let your proxy or tunnel forward {} to ws://{target}.",
+            "The relay listens on {}, so configure your proxy or tunnel to forward {} to \
+             ws://{target}.",
             route.listen,
             address.url()
         ),

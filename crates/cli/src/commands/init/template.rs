@@ -7,7 +7,7 @@ use super::route::{Route, Transport};
 use super::site::Site;
 use crate::args::RelayPurpose;
 
-const ADDRESS_LIMITS: &str = r#"# The limits for each address.
+const ADDRESS_LIMITS: &str = r#"# Rate limits per client IP.
 connections_max = 100
 events_per_s = 20
 queries_per_s = 200
@@ -15,7 +15,7 @@ bytes_per_s = "1 MB"
 sent_bytes_per_s = "5 MB"
 "#;
 
-const CONNECTION_LIMITS: &str = r#"# All clients arrive from one address, so the limits are for each connection.
+const CONNECTION_LIMITS: &str = r#"# All clients share one IP address, so these rate limits apply per connection.
 connection_events_per_s = 20
 connection_queries_per_s = 200
 connection_bytes_per_s = "1 MB"
@@ -34,13 +34,13 @@ pub(super) fn render(answers: &Answers, site: &Site) -> String {
     let store = store(answers.purpose, site, &owner);
     let (title, own_part) = match answers.purpose {
         RelayPurpose::Public => {
-            ("A public relay: everyone may read and write.", store + EVICTABLE_LISTS)
+            ("A public relay: anyone can read and write.", store + EVICTABLE_LISTS)
         }
         RelayPurpose::Private => {
-            ("A private relay: only invited members may read and write.", private(&owner, &store))
+            ("A private relay: only invited members can read and write.", private(&owner, &store))
         }
         RelayPurpose::Personal => (
-            "A personal relay: it fills itself, and only you may write.",
+            "A personal relay: it collects your events from other relays, and only you can write.",
             personal(answers, &owner, &store),
         ),
     };
@@ -52,24 +52,25 @@ pub(super) fn render(answers: &Answers, site: &Site) -> String {
     let metrics = metrics(&answers.route);
     format!(
         r#"# {title}
-# `zeolite-relay config --example` explains all settings. After a change, run `reload`.
+# `zeolite-relay config --example` explains every setting.
+# After editing this file, apply your changes with the `reload` command.
 
-# The directory with the events, the members and the relay's key. `backup` copies it.
+# Data directory for events, members and the relay's key. The `backup` command copies it.
 db = {db}
-# The address to which clients connect, or the proxy in front of the relay.
+# IP address and port to listen on, for clients or for your reverse proxy.
 listen = {listen}
 
 [relay]
-# What people see in their apps and on the relay's page.
+# Shown in Nostr apps and in the relay's web UI.
 name = {name}
 # description = "For those who grow their own food."
-# How to reach you: an npub or an email address.
+# How to contact you: an npub or an email address.
 contact = {owner}
-# The public address. Logins and invitations name it.
+# The relay's public URL, used for authentication (NIP-42) and in invite links.
 urls = [{url}]
 
 [admin]
-# These keys may ban and invite, also on the relay's page.
+# Administrators. They can ban and invite people, including from the admin UI.
 pubkeys = [{owner}]
 
 [clients]
@@ -88,7 +89,8 @@ fn clients(route: &Route) -> String {
     }
     let proxies = Value::from(route.trusted_proxies.clone());
     format!(
-        "# A reverse proxy at this address names that of each client. Otherwise its clients share one.
+        "# Trust X-Forwarded-For from these reverse proxies. Without this, all clients behind a proxy
+# count as one client IP.
 trusted_proxies = {proxies}
 {limits}"
     )
@@ -98,8 +100,8 @@ fn metrics(route: &Route) -> String {
     let listen = route.metrics_listen;
     format!(
         r#"[metrics]
-# Keeps /metrics from the relay's clients, to whom it would show when private events arrive.
-# Prometheus scrapes this address. Each relay on a machine needs its own port.
+# Serve /metrics on a separate port, because it would show clients when private events arrive.
+# Point Prometheus here. Each relay on a machine needs its own port.
 listen = "{listen}"
 
 "#
@@ -112,11 +114,11 @@ fn store(purpose: RelayPurpose, site: &Site, owner: &Value) -> String {
     let size_limit = Value::from(site.size_limit.as_str());
     format!(
         r#"[store]
-# Above this size the oldest events are removed. Without it, all stay. The value is chosen for
-# this disk, which also needs room for the search index, profiles and lists.
+# Size limit: above it, the oldest events are evicted. If it is not set, all events are kept.
+# This value leaves space on your disk for the search index, profiles and lists.
 {comment_sign}events_bytes_max = {size_limit}
 
-# Yours stay in any case.
+# Always keep your own events.
 [[retention]]
 authors = [{owner}]
 "#
@@ -126,23 +128,25 @@ authors = [{owner}]
 fn private(owner: &Value, store: &str) -> String {
     format!(
         r#"[policy]
-# Only members may write. These keys need no invitation.
+# Only members can write. The keys listed here are members without an invitation.
 authors_only = true
 authors = [{owner}]
 
 [auth]
-# Only members may read, after a login. Most apps also send each post to the person's other
-# relays, and upload pictures unencrypted to a public server: that is not private.
+# Only members can read, after authenticating (NIP-42). Note that most apps also send each post
+# to the author's other relays, and upload pictures unencrypted to a public server. Those copies
+# are not private.
 members_only = true
 
 [invites]
-# People join by a link, which `invite` prints.
+# People join through an invite link. Create one with the `invite` command.
 enabled = true
-# Lets every member invite, and not only administrators.
+# Uncomment to let all members invite people, not just administrators.
 # by_members = true
 
 [live]
-# A signer's answer waits so long for a phone that has switched apps.
+# Hold ephemeral events for this many seconds, so that a phone that has switched apps still
+# receives a remote signer's response.
 ephemeral_keep_s = 120
 
 {store}"#
@@ -153,29 +157,31 @@ fn personal(answers: &Answers, owner: &Value, store: &str) -> String {
     let indexers = Value::from(Vec::from_iter(answers.indexer.iter().map(|indexer| indexer.url())));
     format!(
         r#"[policy]
-# Only you may write. Others cannot even send you a message here.
+# Only you can write. Other people cannot even send you direct messages here.
 authors_only = true
 authors = [{owner}]
 stranger_events_bytes_max = 0
 
 [auth]
-# Lets only you read, after a login. Otherwise anybody can read the public events.
+# Uncomment so that only you can read, after authenticating (NIP-42). Otherwise anyone can read
+# the public events.
 # members_only = true
 
 {store}
 [[mirror]]
-# These relays provide the relay lists, which lead to everything else.
+# Where to fetch relay lists (NIP-65). Everything else comes from the relays in those lists.
 urls = {indexers}
 people = [{owner}]
 follows = true
-# Also the notes that these people answer, repost or quote.
+# Also fetch the notes that you and your follows reply to, repost or quote.
 context = true
-# What mentions you, and not what mentions your follows.
+# Collect events that mention you, but not events that mention your follows.
 inboxes = "people"
-# Most relays show your private messages only after a login. To copy them, name a file with your secret key.
+# Most relays serve your private messages only after authentication. To copy them, put your secret
+# key in a file and uncomment these two lines.
 # auth_key_file = "owner.key"
 # auth_at = "people"
-# Stores what it collects, although only you may write.
+# Store collected events from any author, even though only you can write.
 all_authors = true
 "#
     )
