@@ -37,8 +37,8 @@ use self::report::Reporter;
 use self::selection::{Selection, select};
 use crate::commands::{Exit, FAILED, configure, exit_with, finish, in_use, terminal};
 
-const HELD: &str = "the store is held by another process; if that is a zeolite-relay, add the upstream to its \
-                    configuration as [[mirror]], or mirror through it with --into ws://ADDRESS";
+const HELD: &str = "the store is locked by another process; if that is a zeolite-relay, add the \
+    upstream to its configuration as [[mirror]], or mirror through it with --into ws://ADDRESS";
 
 pub fn main() -> ExitCode {
     let cli = match CommandLine::read(std::env::args_os()) {
@@ -67,7 +67,7 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
     let only_sends = mirrors.iter().all(|mirror| !mirror.dir.is_down());
     if cli.into.is_none() && only_sends && !config.db.join(DATA_FILE).exists() {
         let db = config.db.display();
-        bail!("there is no store at {db}, so there is nothing to send; name yours with --db");
+        bail!("there is no store at {db}, so there is nothing to send; point --db at your store");
     }
     if cli.into.is_none() && !cli.dry_run {
         let core = Core::start_as(config, Role::Mirror).map_err(|error| in_use(error, HELD))?;
@@ -133,7 +133,7 @@ impl Run<'_> {
         let store = read_only::open(config)?;
         let mut copy = None;
         if mirrors.iter().any(|mirror| mirror.restore) {
-            terminal::say("the dry run collects into a temporary copy; the store stays as it is");
+            terminal::say("the dry run collects into a temporary copy; the store is not modified");
             let made = TemporaryCopy::new(store.as_ref(), config, &mirrors);
             copy = Some(made.context("cannot make a temporary copy of the people's events")?);
         }

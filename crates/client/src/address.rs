@@ -16,7 +16,7 @@ pub struct RelayAddress {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not the URL of a relay; expected one such as wss://relay.example or ws://127.0.0.1:7447")]
+#[error("not a relay URL; expected something like wss://relay.example or ws://127.0.0.1:7447")]
 pub struct AddressError;
 
 impl RelayAddress {

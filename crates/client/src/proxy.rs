@@ -62,7 +62,7 @@ impl Proxy {
 
 /// Connecting directly in this case would show the relay an address that the user wants to hide.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0} is no socks5:// or http:// URL; correct it, or set proxy to \"none\" to ignore it")]
+#[error("{0} is not a socks5:// or http:// URL; correct it, or set proxy to \"none\" to ignore it")]
 pub(crate) struct UnusableVariable(&'static str);
 
 fn from_environment(

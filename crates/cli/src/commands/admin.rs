@@ -43,7 +43,7 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
         send(&relay, args, params).map_err(|error| match requests.len() {
             1 => error,
             all => error.context(format!(
-                "stopped at entry {} of {all}, and sent none of those after it",
+                "stopped at entry {} of {all}; the remaining entries were not sent",
                 at + 1
             )),
         })?;
@@ -131,7 +131,7 @@ fn with_empty_code(args: &AdminArgs) -> Vec<String> {
 
 /// Prints the code for scripts, and says its link and its end.
 fn print_invitation(relay: &Relay, code: Option<&str>) -> anyhow::Result<()> {
-    let code = code.context("the relay has not said which code it made; see listclaims")?;
+    let code = code.context("the relay did not return the new code; see listclaims")?;
     terminal::print(code)?;
     // Other relays do not know this method.
     let listed = relay.ask(&json!({ "method": "listinvitations", "params": [code] }));
@@ -177,7 +177,7 @@ impl Relay {
             Err(_) if has_key => {
                 let url = local_url(config);
                 terminal::say(format_args!(
-                    "sending the signed request to {url}; --url names another relay"
+                    "sending the signed request to {url}; use --url for a different relay"
                 ));
                 Self::remote(args, url)
             }
@@ -190,7 +190,7 @@ impl Relay {
         let key = match &args.key {
             Some(path) => SecretKey::read_private(path)?,
             None => SecretKey::parse(&std::env::var(KEY_VARIABLE).with_context(|| {
-                format!("no key: name its file with --key, or set {KEY_VARIABLE}")
+                format!("no key: pass a key file with --key, or set {KEY_VARIABLE}")
             })?)?,
         };
         let connector = Connector::new(address, args.ca.as_deref(), ANSWER_MAX)?.into();
@@ -254,17 +254,17 @@ fn token(key: &SecretKey, url: &str, body: &[u8]) -> String {
 fn read_reply(address: &RelayAddress, status: StatusCode, answer: &[u8]) -> Reply {
     let Ok(answer @ Value::Object(_)) = serde_json::from_slice(answer) else {
         return Err(format!(
-            "{address} answered {status} and no JSON: it may offer no administration, which needs its \
-             setting admin.pubkeys"
+            "{address} answered {status} without JSON; remote administration may be off (it needs \
+             admin.pubkeys)"
         ));
     };
     match (answer["error"].as_str(), Success::of(&answer)) {
         (Some(error), _) if !error.is_empty() => Err(format!("{address} refused: {error}")),
         (_, Some(Success { result: Value::Bool(false), .. })) => {
-            Err(format!("{address} answered false: it has not carried out the request"))
+            Err(format!("{address} answered false: it did not carry out the request"))
         }
         (_, Some(success)) if status.is_success() => Ok(success),
-        _ => Err(format!("{address} answered {status} and no result")),
+        _ => Err(format!("{address} answered {status} without a result")),
     }
 }
 
@@ -287,7 +287,7 @@ mod tests {
     fn result_false_is_no_success() {
         let address = RelayAddress::parse("wss://relay.example").unwrap();
         let read = |answer: &str| read_reply(&address, StatusCode::OK, answer.as_bytes());
-        assert!(read(r#"{"result":false}"#).unwrap_err().contains("has not carried out"));
+        assert!(read(r#"{"result":false}"#).unwrap_err().contains("did not carry out"));
         let done = Success { result: true.into(), message: None };
         assert_eq!(read(r#"{"result":true,"error":""}"#), Ok(done));
     }

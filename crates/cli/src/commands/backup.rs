@@ -13,8 +13,8 @@ use zeolite_relay::data_dir::{FilesCopy, advise, remember_access_in_copy};
 
 const UNREADABLE: &str = "cannot read the store";
 
-const STOP_IT_FIRST: &str = "stop it first, since what it stores meanwhile would miss in the copy; \
-                             backup copies beside a running relay";
+const STOP_IT_FIRST: &str = "stop it first, or events written during the copy would be missing \
+    from it; backup works while the relay is running";
 
 /// Copies the store as of this moment, while a relay may write to it.
 pub(crate) fn backup(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
@@ -65,7 +65,7 @@ fn copy(
     let failures: Vec<_> = failures.into_iter().map(explain).collect();
     terminal::say(format_args!("{bytes} bytes in {}", args.out.display()));
     for failure in &failures {
-        terminal::complain(format_args!("{failure:#}; the copy has all else"));
+        terminal::complain(format_args!("{failure:#}; the copy has everything else"));
     }
     Ok(if failures.is_empty() { Exit::Done } else { Exit::Findings })
 }

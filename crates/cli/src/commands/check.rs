@@ -62,7 +62,7 @@ fn has_sound_entries(config: &Config, bar: &ProgressBar) -> anyhow::Result<bool>
         }
         Err(error) if error.is_out_of_memory() => Err(advise(error.into())),
         Err(error) => {
-            terminal::complain(format_args!("the check cannot go on: {error}"));
+            terminal::complain(format_args!("the check cannot continue: {error}"));
             Ok(false)
         }
     }

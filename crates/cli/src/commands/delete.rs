@@ -21,7 +21,7 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
         && !args.dry_run
     {
         terminal::complain(format_args!(
-            "the filter {} selects every event: add --all if that is meant",
+            "the filter {} matches every event; add --all if you really want to delete them all",
             args.filters[filter]
         ));
         return Ok(Exit::Usage);
@@ -35,8 +35,8 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
     };
     if config.cluster.is_on() && !args.archived && !args.dry_run {
         terminal::say(match relay {
-            Some(_) => "this applies to all nodes; a node that is down follows when it is back",
-            None => "this node is stopped, and the others will bring the events back to it",
+            Some(_) => "this applies to all nodes; a node that is down catches up when it returns",
+            None => "this node is stopped, so the other nodes will sync the events back to it",
         });
     }
     let candidates = Selection::candidates(&filters);

@@ -31,7 +31,7 @@ pub(crate) fn why_store_is_full(config: &Config) -> String {
         Some(free) if file_bytes.saturating_add(free) < config.store.map_bytes as u64 => {
             format!("{} (the store keeps a reserve for deletions)", full(&config.db))
         }
-        _ => "the store is full: raise store.map_bytes, or make room with delete".to_owned(),
+        _ => "the store is full: raise store.map_bytes, or free up space with delete".to_owned(),
     }
 }
 
@@ -44,5 +44,5 @@ fn free_bytes(path: &Path) -> Option<u64> {
 }
 
 pub(crate) fn full(path: &Path) -> String {
-    format!("the disk is full at {}; make room, and run the command again", path.display())
+    format!("the disk is full at {}; free up disk space and run the command again", path.display())
 }

@@ -23,7 +23,7 @@ pub(crate) fn run(args: &ExportArgs, config: &Config) -> anyhow::Result<Exit> {
         args.archived
             || args.order == Order::Newest
             || filters.iter().all(|filter| filter.limit.is_none()),
-        "a limit keeps the newest events: use it with --order newest"
+        "a limit selects the newest events, so it needs --order newest"
     );
     let selection = Selection::new(&filters, config)?;
     let candidates = Selection::candidates(&filters);
@@ -92,7 +92,7 @@ fn ending(store: &Store) -> Exit {
         0 => Exit::Done,
         skipped => {
             terminal::say(format_args!(
-                "{skipped} damaged events are left out; `check` names them"
+                "{skipped} damaged events were skipped; `check` lists them"
             ));
             Exit::Findings
         }

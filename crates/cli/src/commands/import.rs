@@ -218,7 +218,7 @@ fn report(
     let is_interrupted = import.stop.is_cancelled() && result.is_ok();
     if is_interrupted {
         terminal::say(
-            "interrupted: what is counted above is done; run the command again for the rest",
+            "interrupted: the work counted above is done; run the command again to finish",
         );
     }
     for (file, _, text) in &tally.findings {
@@ -227,8 +227,8 @@ fn report(
     let has_skipped_private = tally.findings.iter().any(|(_, found, _)| *found == Finding::Private);
     if has_skipped_private {
         terminal::say(format_args!(
-            "whoever may read the relay could read the events of a private file; to import one all \
-             the same, {to_read_private}"
+            "importing a private file exposes its events to anyone who can read from the relay; \
+             to import it anyway, {to_read_private}"
         ));
     }
     result?;

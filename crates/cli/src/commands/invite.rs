@@ -16,19 +16,19 @@ const QR_COLOURS: &str = "\x1b[97;40m";
 const USUAL_COLOURS: &str = "\x1b[0m";
 
 pub(crate) fn run(args: &InviteArgs, config: &Config) -> anyhow::Result<Exit> {
-    let relay = running_relay(config).context("start the relay before you invite somebody")?;
+    let relay = running_relay(config).context("start the relay before creating an invitation")?;
     let access = relay.status()?.access;
     ensure!(
         access.is_none_or(|access| access.open_invitations.is_some()),
-        "this relay takes no invitations; set policy.authors_only and invites.enabled, as `init private` does, and reload"
+        "invitations are not enabled on this relay; set policy.authors_only and invites.enabled, \
+         as `init private` does, and reload"
     );
     let ask = |method: &str, params: Value| {
         relay.administer(json!({ "method": method, "params": params }).to_string())
     };
     let code = ask("createclaim", json!(["", args.expires, args.uses]))?;
     let invitation = ask("listinvitations", json!([code]))?[0].take();
-    let link =
-        invitation["link"].as_str().context("the relay has not listed the new invitation")?;
+    let link = invitation["link"].as_str().context("the relay did not list the new invitation")?;
     draw_qr_code(link)?;
     terminal::say(terms(&invitation));
     terminal::print(link)?;

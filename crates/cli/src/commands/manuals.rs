@@ -21,7 +21,7 @@ pub(crate) fn run(share: &Path) -> anyhow::Result<Exit> {
     for program in [Cli::command(), crate::mirror::args::command()] {
         write(program, share).with_context(|| format!("cannot write to {}", share.display()))?;
     }
-    terminal::say(format_args!("man pages and completions are in {}", share.display()));
+    terminal::say(format_args!("wrote man pages and completions to {}", share.display()));
     Ok(Exit::Done)
 }
 

@@ -20,7 +20,7 @@ type Names = HashMap<PubKey, String>;
 pub(crate) fn run(config: &Config) -> anyhow::Result<Exit> {
     let relay = running_relay(config)?;
     let listed = relay.administer(json!({ "method": "listmembers" }).to_string())?;
-    let members = listed.as_array().context("the relay has not listed its members")?;
+    let members = listed.as_array().context("the relay did not return a member list")?;
     if members.is_empty() {
         terminal::say("this relay has no members");
         return Ok(Exit::Done);
@@ -30,7 +30,7 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<Exit> {
     let names = read_names(config, keys.filter_map(|word| PubKey::from_hex(word).ok()))?;
     let mut rows = vec![["name", "npub", "joined", "member because"].map(str::to_owned)];
     for member in members {
-        rows.push(row(member, &names).context("the relay has listed a member without a key")?);
+        rows.push(row(member, &names).context("the relay returned a member without a key")?);
     }
     let width =
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);

@@ -46,10 +46,10 @@ pub(super) fn tolerate(cli: &Cli, error: anyhow::Error) -> anyhow::Result<Resolv
         return Ok(resolved);
     }
     let Some(db) = find_store(&cli.settings, &resolved.config.db) else {
-        return Err(anyhow!("{error:#}\nrepair it, or name the store with --db"));
+        return Err(anyhow!("{error:#}\nfix the file, or name the store with --db"));
     };
     terminal::warn(format_args!(
-        "{error:#}\nusing the store {} without the other settings of the file",
+        "{error:#}\nusing the store {} and ignoring the file's other settings",
         db.display()
     ));
     resolved.config.db = db;

@@ -29,7 +29,7 @@ pub(super) fn run(
                     check_restrictions(&status, &resolved.config)?;
                 }
                 terminal::warn(format_args!(
-                    "this relay is too old to tell whether {} is the file that it reads",
+                    "this relay is too old to tell whether {} is its configuration file",
                     file.display()
                 ));
             }

@@ -22,7 +22,8 @@ use crate::args::OutArgs;
 
 const UNFINISHED_DIR: &str = "repair-unfinished";
 
-const STOP_IT_FIRST: &str = "stop it first, since what it stores meanwhile would miss in the copy";
+const STOP_IT_FIRST: &str = "stop it first, or events written during the repair would be missing \
+    from the copy";
 
 pub(crate) fn run(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
     let out = &args.out;
@@ -45,12 +46,12 @@ pub(crate) fn run(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
         }
     };
     for failure in &failures {
-        terminal::complain(format_args!("{failure:#}; the new store has all else"));
+        terminal::complain(format_args!("{failure:#}; the new store has everything else"));
     }
     let (out, db) = (out.display(), config.db.display());
     terminal::say(format_args!(
-        "{out} is a sound store, with the members, bans, roles and key that {db} has. Put it in the \
-         place of {db}, or serve it with --db {out}"
+        "{out} is a valid store, with the members, bans, roles and key from {db}. Replace {db} \
+         with it, or serve it with --db {out}"
     ));
     Ok(if is_whole && failures.is_empty() { Exit::Done } else { Exit::Findings })
 }
@@ -86,15 +87,15 @@ fn create_out(out: &Path, db: &Path) -> anyhow::Result<()> {
     let name = out.display();
     ensure!(
         !resolve(out)?.starts_with(db.canonicalize()?),
-        "{name} is inside the damaged store, which repair does not change; name another directory"
+        "{name} is inside the damaged store, which repair never modifies; choose another directory"
     );
     create_private_dir(out).with_context(|| format!("cannot create {name}"))?;
     ensure!(
         !out.join(UNFINISHED_DIR).exists(),
-        "{name} holds a repair that has not ended; if that was interrupted, remove {name} and run the \
+        "{name} holds an unfinished repair; if it was interrupted, remove {name} and run the \
          command again"
     );
-    ensure!(fs::read_dir(out)?.next().is_none(), "{name} is not empty; name a new directory");
+    ensure!(fs::read_dir(out)?.next().is_none(), "{name} is not empty; choose a new directory");
     Ok(())
 }
 
@@ -168,14 +169,14 @@ fn summarize(report: &RepairReport) -> bool {
     }
     if report.events.lost.is_none() {
         terminal::say(
-            "the pages that describe the store are damaged, so it is unknown how much is lost, and \
-             the last removals may be undone",
+            "the pages that describe the store are damaged, so it is unknown how much was lost, \
+             and recently deleted events may be back",
         );
     }
     if report.maybe_removed > 0 {
         terminal::say(format_args!(
-            "{} of the kept events were found outside the log; those that `delete` or retention had \
-             removed may be among them",
+            "{} of the kept events were found outside the log; they may include events that \
+             `delete` or retention had removed",
             report.maybe_removed
         ));
     }

@@ -18,7 +18,7 @@ pub(crate) fn run(args: &RetentionArgs, config: &Config) -> anyhow::Result<Exit>
     let retention = &config.rules().retention;
     if retention.keeps_all() {
         terminal::complain(
-            "nothing is configured to go: add [[retention]] rules with age_s_max to the file \
+            "no retention is configured: add [[retention]] rules with age_s_max to the file \
              named by --config, or set store.events_bytes_max or store.archive_age_s_max",
         );
         return Ok(Exit::Usage);
@@ -56,8 +56,8 @@ fn remove(
     retention: &Retention,
     done: &mut dyn FnMut(usize) -> bool,
 ) -> anyhow::Result<Report> {
-    let instead = "a running relay removes by itself what its configuration does not keep; \
-                   --dry-run works beside it";
+    let instead = "a running relay applies its retention rules by itself; --dry-run works while \
+        it is running";
     store::ensure_exists(config)?;
     let (store, mut writer) = open_to_write(config, instead)?;
     // Each slice is on disk before the next one is searched for.
@@ -113,7 +113,9 @@ fn render(report: &Report, retention: &Retention, args: &RetentionArgs) -> Strin
         lines.push(format!("{kept:>12} bytes are too much and stay: the rules keep them"));
     }
     if report.is_cut_short {
-        lines.push("interrupted: what is counted above is done; run it again for the rest".into());
+        lines.push(
+            "interrupted: the work counted above is done; run the command again to finish".into(),
+        );
     }
     lines.join("\n")
 }

@@ -33,7 +33,7 @@ pub(crate) fn ensure_exists(config: &Config) -> anyhow::Result<()> {
     };
     anyhow::ensure!(
         !is_missing,
-        "{}; give the --config or --db that the relay has",
+        "{}; pass the same --config or --db as the relay",
         OpenError::Missing(config.db.clone())
     );
     Ok(())
@@ -69,8 +69,9 @@ fn warn_of_files_of_root(db: &Path) {
     let owner = directories.map(|directory| directory.uid()).find(|owner| *owner != 0);
     if let Some(owner) = owner.filter(|_| rustix::process::geteuid().is_root()) {
         super::terminal::warn(format_args!(
-            "this command runs as root in a directory of the user {owner}, whose relay cannot open \
-             root's files. Run `chown -RH {owner} {db:?}` afterwards; `zeolitectl` avoids that"
+            "this command is running as root in a directory owned by user {owner}, whose relay \
+             cannot open root's files. Run `chown -RH {owner} {db:?}` afterwards, or use \
+             `zeolitectl` to avoid this"
         ));
     }
 }
@@ -113,7 +114,7 @@ impl<'a> Walk<'a> {
     pub(crate) fn archived(store: &'a Store, filters: &'a [Filter]) -> anyhow::Result<Self> {
         anyhow::ensure!(
             filters.iter().all(|filter| filter.limit.is_none()),
-            "a limit keeps the newest events, and the archive has no such order"
+            "a limit selects the newest events, but the archive is not sorted by date"
         );
         let order = Order::Archive(ArchiveWalk::new(store));
         Ok(Self { store, filters, order, refreshes: 0 })

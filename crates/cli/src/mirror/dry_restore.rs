@@ -50,7 +50,7 @@ impl TemporaryCopy {
         let private = Permissions::from_mode(0o700);
         let dir =
             tempfile::Builder::new().prefix("zeolite-dry-run-").permissions(private).tempdir();
-        let dir = dir.context("set TMPDIR to a directory that you may write")?;
+        let dir = dir.context("set TMPDIR to a writable directory")?;
         // The policy stays behind, since it needs the members and the lists of the whole store.
         let mut config = Config {
             db: dir.path().join("store"),

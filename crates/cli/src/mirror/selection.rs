@@ -36,7 +36,7 @@ pub(super) fn select(cli: &CommandLine, resolved: &Resolved) -> anyhow::Result<S
         }
         if cli.into.is_some() && !table.people.is_empty() {
             bail!(
-                "[[mirror]] {name} has people, who need a store; leave out --into or the configuration"
+                "[[mirror]] {name} collects people, which needs a store; omit --into or --config"
             );
         }
         notes.push(format!("[[mirror]] {name} runs: {}", describe(table)));
@@ -58,9 +58,9 @@ pub(super) fn select(cli: &CommandLine, resolved: &Resolved) -> anyhow::Result<S
 
 fn reason_to_skip(cli: &CommandLine, table: &Settings) -> Option<&'static str> {
     if table.live_only && (cli.once || cli.dry_run) {
-        Some("it is live_only, and so has nothing to do with --once or --dry-run")
+        Some("it is live_only, which cannot be combined with --once or --dry-run")
     } else if cli.dry_run && !table.people.is_empty() && !table.restore {
-        Some("its people are found by lists that must be stored first, which --dry-run forbids")
+        Some("collecting people requires storing their relay lists, which --dry-run does not allow")
     } else {
         None
     }
@@ -70,7 +70,7 @@ fn reason_to_skip(cli: &CommandLine, table: &Settings) -> Option<&'static str> {
 fn add_unless_present(written: &Settings, mirrors: &mut Vec<Settings>) -> anyhow::Result<()> {
     let completed = |others: &[Settings]| {
         let mut mirror = written.clone();
-        mirror.complete(others).map_err(|why| anyhow!("the mirror of --from: {why}"))?;
+        mirror.complete(others).map_err(|why| anyhow!("the --from mirror: {why}"))?;
         anyhow::Ok(mirror)
     };
     let work = work_of(&completed(&[])?);

@@ -62,8 +62,8 @@ fn the_archive_is_exported_and_pruned_by_itself() {
     }
     for (line, code, said) in [
         ("delete --archived {}", 2, "add --all"),
-        ("delete --archived {\"kinds\":[0],\"limit\":1}", 1, "a limit keeps the newest"),
-        ("export --archived {\"limit\":1}", 1, "a limit keeps the newest"),
+        ("delete --archived {\"kinds\":[0],\"limit\":1}", 1, "a limit selects the newest"),
+        ("export --archived {\"limit\":1}", 1, "a limit selects the newest"),
         ("export --archived --order newest", 2, "cannot be used with"),
     ] {
         let ran = dir.run(&format!("{line} --db store"));

@@ -289,7 +289,10 @@ fn export_writes_the_format_that_the_name_promises() {
         assert_fails(&dir.run(&format!("export --db store --out {name}")), "does not write");
         assert!(!dir.path(name).exists());
     }
-    assert_fails(&dir.run("export --db store --gzip --out a.xz"), "another compression");
+    assert_fails(
+        &dir.run("export --db store --gzip --out a.xz"),
+        "conflicts with the compression flag",
+    );
 }
 
 #[cfg(target_os = "linux")]

@@ -81,14 +81,14 @@ fn invite_says_why_it_cannot() {
     let dir = test_dir();
     for (line, code, advice) in [
         ("invite --db db", 1, "start the relay"),
-        ("invite --db db --expires 2", 2, "with its unit"),
+        ("invite --db db --expires 2", 2, "with a unit"),
         ("invite --db db --uses 0", 2, "1 or more"),
     ] {
         let ran = dir.run(line);
         assert!(ran.code == code && ran.stderr.contains(advice), "{line}: {ran:?}");
     }
     let _public = dir.serve("db");
-    assert!(dir.run("invite --db db").stderr.contains("takes no invitations"));
+    assert!(dir.run("invite --db db").stderr.contains("invitations are not enabled"));
 }
 
 #[test]

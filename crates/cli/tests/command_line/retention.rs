@@ -140,7 +140,7 @@ fn retention_says_what_it_needs() {
     let ran = dir.run(RUN);
     assert_eq!(ran.code, 1);
     assert!(ran.stderr.contains(&relay.pid().to_string()), "{}", ran.stderr);
-    assert!(ran.stderr.contains("removes by itself"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("applies its retention rules"), "{}", ran.stderr);
 }
 
 #[test]

@@ -163,10 +163,10 @@ fn failed_start_says_why_and_leaves_no_url_and_no_store() {
         ("--temporary --seed forged.jsonl", 1, "(line 2)"),
         (&listen, 1, "listen on"),
         ("--temporary --set lisen=1", 2, "unknown key"),
-        ("--temporary --db real", 2, "takes no --db"),
-        ("--temporary --set db=real", 2, "takes no --db"),
+        ("--temporary --db real", 2, "cannot be used with --db"),
+        ("--temporary --set db=real", 2, "cannot be used with --db"),
         ("--seed forged.jsonl", 2, "needs --temporary"),
-        ("--temporary stats", 2, "serve only"),
+        ("--temporary stats", 2, "only apply to serve"),
     ] {
         let output = Process::spawn(&mut command(&dir, line)).output();
         assert_eq!((output.code, output.stdout.as_str()), (code, ""), "{line}: {output:?}");

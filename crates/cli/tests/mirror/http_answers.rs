@@ -28,7 +28,7 @@ fn each_status_is_explained_with_a_next_step() {
         ("200 OK", "passes the Upgrade header on"),
         ("301 X\r\nLocation: https://new.example", "moved to wss://new.example; redirects are not"),
         ("302 X\r\nLocation: http://new.example:81/in", "moved to ws://new.example:81/in;"),
-        ("307 X", "no usable URL"),
+        ("307 X", "an unusable URL"),
         ("308 X\r\nLocation: https://new.example/SECRET", "wss://new.example with the same path"),
         ("400 X", "try wss://"),
         ("401 X", "ask its operator"),

@@ -102,12 +102,14 @@ pub(super) fn unknown_host() -> DialError {
 pub(super) fn explain_io(cause: &io::Error) -> DialError {
     let kind = if is_local_fault(cause) { DialFailure::Local } else { DialFailure::Unreachable };
     let why = match cause.kind() {
-        ErrorKind::ConnectionRefused => "Connection refused; check the port, and that it runs",
+        ErrorKind::ConnectionRefused => {
+            "Connection refused; check the port, and that it is running"
+        }
         ErrorKind::TimedOut => "no answer; check the address, and whether a firewall is in the way",
         ErrorKind::HostUnreachable
         | ErrorKind::NetworkUnreachable
         | ErrorKind::AddrNotAvailable => {
-            "no route leads there; check the address, and this machine's network"
+            "no route to the host; check the address, and this machine's network"
         }
         _ => &format!("{cause}; check this machine's network and limits"),
     };

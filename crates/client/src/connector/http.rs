@@ -54,10 +54,10 @@ pub(super) async fn exchange(
 pub(super) fn explain(address: &RelayAddress, error: &hyper::Error) -> ConnectionError {
     let what = if error.is_parse() { "does not speak HTTP" } else { "hung up without an answer" };
     let next_step = if address.is_tls() {
-        "check the port, and that the relay runs"
+        "check the port, and that the relay is running"
     } else {
         // A TLS server answers plain text with an alert, or with nothing.
-        "check the port and that the relay runs, or try wss://"
+        "check the port and that the relay is running, or try wss://"
     };
     ConnectionError(format!("{address} {what}; unless it has answered before, {next_step}"))
 }

@@ -110,10 +110,10 @@ pub(super) fn explain(
         404 | 410 => "no relay is at this path; check the URL",
         400 if !address.is_tls() => "it may expect TLS; try wss://, or check the URL",
         200..=299 => {
-            "it serves a page and no WebSocket; check the URL, and that a proxy in front of the relay \
-             passes the Upgrade header on"
+            "it serves a web page instead of a WebSocket; check the URL, and that a proxy in \
+             front of the relay passes the Upgrade header on"
         }
-        _ => "it opens no WebSocket; check the URL, and any proxy in front of the relay",
+        _ => "it did not open a WebSocket; check the URL, and any proxy in front of the relay",
     };
     let name = format!("{} {}", status.as_u16(), status.canonical_reason().unwrap_or_default());
     let mut text = format!("{address} answers {}: {meaning}", name.trim_end());
@@ -128,7 +128,7 @@ pub(super) fn explain(
 /// meant for this relay.
 fn explain_redirect(address: &RelayAddress, headers: &HeaderMap) -> String {
     let Some(target) = redirect_target(address, headers) else {
-        return "it redirects to no usable URL; ask its operator for the address".to_owned();
+        return "it redirects to an unusable URL; ask its operator for the right one".to_owned();
     };
     let origin = format!("{}://{}", target.scheme(), target.authority());
     let shown = match target.path() {
@@ -262,9 +262,9 @@ mod tests {
             ("ws://a/paid/K3Y?t=1", "https://a/paid/K3Y?t=1", "to wss://a with the same path;"),
             ("ws://a/SECRET", "https://b/v2/secret", "to wss://b/v2/***;"),
             ("ws://a/SECRET", "/login?next=%2FSECRET", "to ws://a/login?next=%***;"),
-            ("ws://a", "ftp://b", "no usable URL"),
-            ("ws://a", "https://me:password@b", "no usable URL"),
-            ("ws://a", "https://b/\u{202e}", "no usable URL"),
+            ("ws://a", "ftp://b", "an unusable URL"),
+            ("ws://a", "https://me:password@b", "an unusable URL"),
+            ("ws://a", "https://b/\u{202e}", "an unusable URL"),
         ] {
             let text = redirect(url, location);
             assert!(text.contains(expected), "{location}: {text}");

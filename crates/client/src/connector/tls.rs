@@ -178,12 +178,13 @@ fn explain(error: &io::Error) -> &'static str {
         Some(Error::InvalidMessage(_)) => "it does not speak TLS; try ws://",
         Some(
             Error::PeerIncompatible(_) | Error::AlertReceived(AlertDescription::ProtocolVersion),
-        ) => "it has no version or cipher in common with TLS 1.2 or 1.3; tell its operator",
+        ) => "it offers no supported TLS version (1.2 or 1.3) or cipher; tell its operator",
         Some(Error::AlertReceived(_)) => {
-            "it refuses the handshake, perhaps for want of a certificate for this name; check the URL"
+            "it refuses the handshake, perhaps because it has no certificate for this name; check \
+             the URL"
         }
-        Some(_) => "it breaks the rules of TLS; check the port, or tell its operator",
-        None => "it hung up during the handshake; check that the relay runs, or try ws://",
+        Some(_) => "it violates the TLS protocol; check the port, or tell its operator",
+        None => "it hung up during the handshake; check that the relay is running, or try ws://",
     }
 }
 

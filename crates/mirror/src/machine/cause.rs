@@ -26,73 +26,83 @@ macro_rules! causes {
 }
 
 causes! {
-    /// A relay requires a login, or refuses the key. What it serves without the login is copied. For a
-    /// collector or an upload, a refused key counts only if the relay then serves or takes nothing.
+    /// The relay requires authentication (NIP-42), or rejects the key. Whatever it serves without
+    /// authentication is still copied. When collecting or uploading, a rejected key is a failure
+    /// only if the relay then serves or accepts nothing.
     Login = "login", failure;
-    /// NIP-77 does not work, and `mode = "negentropy"` allows nothing else.
+    /// NIP-77 does not work with this upstream, and `mode = "negentropy"` rules out falling back to
+    /// pagination.
     NoNegentropy = "no_negentropy", failure;
-    /// The upstream refuses a NIP-77 set as too large, and `mode = "negentropy"` allows nothing else.
+    /// The upstream rejects a NIP-77 set as too large, and `mode = "negentropy"` rules out falling
+    /// back to pagination.
     LargeSet = "large_set", failure;
-    /// The store, or the relay of `--into`, is full or fails.
+    /// The local store, or the `--into` relay, is full or has failed.
     LocalFailure = "local_failure", failure;
-    /// The upstream refuses a query, also later and in smaller pieces. The finding quotes the refusal.
+    /// The upstream rejects a query, even when it is retried and split into smaller ones. The
+    /// finding quotes the upstream's message.
     Refused = "refused", failure;
     /// The upstream ignores `until`, and has no usable NIP-77.
     IgnoresUntil = "ignores_until", failure;
-    /// The upstream gives different results for the same query, or the sets keep differing.
+    /// The upstream returns different results for the same query, or the two sides still differ
+    /// after repeated comparisons.
     Unsteady = "unsteady", failure;
-    /// The upstream returns nothing where it has events.
+    /// The upstream returns empty results for queries that should match its events.
     EmptyAnswers = "empty_answers", failure;
-    /// One second has more events than fit on a page.
+    /// More events share one `created_at` second than the upstream returns for a single query.
     DenseSecond = "dense_second", failure;
-    /// A relay reports an error for an event that the mirror sent, or closes the connection at it.
+    /// A relay responds with an error, or closes the connection, when the mirror sends it an event.
     NotAccepted = "not_accepted", failure;
-    /// The upstream's NIP-77 sets lack events that it serves, so the mirror reads it page by page. This
-    /// is a failure with `mode = "negentropy"`.
+    /// The upstream's NIP-77 sets omit events that it serves, so the mirror falls back to
+    /// pagination. This is a failure with `mode = "negentropy"`.
     Contradicted = "contradicted", note;
-    /// The upstream refuses or ignores the live subscription, so new events arrive only with each comparison. This
-    /// is a failure with `live_only`.
+    /// The upstream rejects or ignores the live subscription, so new events arrive only at the next
+    /// comparison. This is a failure with `live_only`.
     NotLive = "not_live", note;
-    /// Events exceed the other relay's message size. The note has the ids of the first ten.
+    /// Some events exceed the other relay's message size limit. The note lists the ids of the first
+    /// ten.
     TooLarge = "too_large", note;
-    /// The other relay, or the policy program, refuses events.
+    /// The other relay, or the write policy plugin, rejects some events.
     RefusedThere = "refused_there", note;
-    /// The upstream lists events and does not serve them, as strfry does with private messages. Or it
-    /// says that its answers lack some, as chorus does.
+    /// The upstream lists events but does not serve them, as strfry does with private messages, or
+    /// it reports that its results are incomplete, as chorus does.
     Withheld = "withheld", note;
-    /// The upstream returned no event at all.
+    /// The upstream returned no events at all.
     NothingShown = "nothing_shown", note;
-    /// The filter includes kind 4 or 1059, and the mirror did not log in, or its key reads no messages
-    /// of others. No client can tell how many such events are hidden.
+    /// The filter includes kind 4 or 1059, but the mirror did not authenticate, or its key cannot
+    /// read other people's messages. A client cannot tell how many of these events are hidden.
     PrivateKinds = "private_kinds", note;
-    /// The filter leaves out deletions, or the upstream refuses them.
+    /// The filter excludes deletion requests, or the upstream refuses to serve them.
     NoDeletions = "no_deletions", note;
     /// The mirror only sampled the history that an earlier run had read.
     PastNotRead = "past_not_read", note;
-    /// Nothing of a person was restored: a relay was not read, or no `write` relay answers.
+    /// Nothing was restored for a person, because a relay could not be read or none of their
+    /// `write` relays responds.
     NotRestored = "not_restored", failure;
-    /// A restore does not send events that no relay has served without a login.
+    /// The restore skipped events that no relay has served without authentication.
     HeldBack = "held_back", note;
-    /// A restore does not send replaceable events whose newer versions the filter would hide.
+    /// The restore skipped replaceable events, because the filter would hide any newer versions.
     UncheckedVersions = "unchecked_versions", note;
-    /// The upstream refuses some kinds, or wants a login for them. The note lists them, and the others are
-    /// copied and followed. If it refuses all kinds of the filter, that is the failure `refused`.
+    /// The upstream refuses to serve some kinds, or requires authentication for them. The note
+    /// lists them; other kinds are copied and streamed as usual. If it refuses every kind in the
+    /// filter, the finding is the failure `refused`.
     RefusedKinds = "refused_kinds", note;
-    /// Events that only their authors may publish (NIP-70) were not copied. `--trust` lets them in.
+    /// Protected events (NIP-70), which only their authors may publish, were not copied. Use
+    /// `--trust` to accept them.
     Protected = "protected", note;
-    /// The rules of the store refuse events.
+    /// The local store's rules reject some events.
     RefusedHere = "refused_here", note;
-    /// A named person could be read nowhere.
+    /// A person you named could not be read from any relay.
     PersonUnread = "person_unread", failure;
-    /// One of several upstreams does not answer.
+    /// One of several upstreams does not respond.
     RelayUnread = "relay_unread", failure;
-    /// Some follows could be read nowhere.
+    /// Some follows could not be read from any relay.
     FollowsUnread = "follows_unread", note;
-    /// A named person's list of blocked relays is encrypted.
+    /// A person you named has an encrypted list of blocked relays, which the mirror cannot read.
     BlockListUnread = "block_list_unread", note;
-    /// A named person's list has lost most of its entries.
+    /// A list by a person you named has lost most of its entries.
     ShrunkList = "shrunk_list", note;
-    /// After a restore, events that may be sent are on none of the `write` relays.
+    /// After a restore, some events that were eligible to be sent are still on none of the `write`
+    /// relays.
     OnNoRelay = "on_no_relay", failure;
 }
 

@@ -373,7 +373,9 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::NoNegentropy | Cause::LargeSet => {
             "leave out --mode negentropy, so that it is read page by page"
         }
-        Cause::LocalFailure => "see its log, make room if it is full, and run the mirror again",
+        Cause::LocalFailure => {
+            "check its log, free up disk space if it is full, and run the mirror again"
+        }
         Cause::Refused => {
             "try again later, or with a filter that names kinds and authors that the relay serves"
         }
@@ -387,7 +389,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::EmptyAnswers | Cause::NothingShown => {
             "if it has events, name kinds and authors in the filter: some relays ignore broad ones"
         }
-        Cause::NotAccepted => "run the mirror again when that relay is well",
+        Cause::NotAccepted => "run the mirror again when that relay has recovered",
         Cause::Contradicted if settings.mode == Mode::Negentropy => {
             "leave out --mode negentropy, so that it is read page by page"
         }
@@ -397,11 +399,13 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::TooLarge => "raise that relay's limit for messages, or do without these events",
         Cause::RefusedThere => "change the rules that refuse them, or do without these events",
         Cause::Withheld | Cause::PrivateKinds if has_key => {
-            "to move a relay whole, add the key to its auth.privileged_pubkeys, or import its export"
+            "to migrate an entire relay, add the key to its auth.privileged_pubkeys, or import \
+             its export"
         }
         Cause::Withheld => "they are usually private messages: log in with --auth-key-file",
         Cause::PrivateKinds => {
-            "log in with --auth-key-file; to move a relay whole, use a privileged key or its export"
+            "log in with --auth-key-file; to migrate an entire relay, use a privileged key or its \
+             export"
         }
         Cause::NoDeletions => "mirror kind 5 from another relay, or deleted events stay here",
         Cause::RefusedKinds => {

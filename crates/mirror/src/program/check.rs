@@ -52,7 +52,9 @@ pub fn try_command(command: &str) -> Result<(), String> {
         tracing::warn!(?errors, "the policy program cannot be tried beside another instance");
         return Ok(());
     }
-    Err(format!("it ends at once ({status}), and must wait for questions on its input{errors}"))
+    Err(format!(
+        "it ends at once ({status}), but must keep reading requests from standard input{errors}"
+    ))
 }
 
 /// Each on a new line, indented.
@@ -83,7 +85,7 @@ fn check_file(path: &str) -> Result<(), String> {
     }
     match interpreter_of(path) {
         Some(interpreter) if !Path::new(&interpreter).is_file() => {
-            Err(format!("the first line of {path} names {interpreter:?}, which is not there"))
+            Err(format!("the first line of {path} names {interpreter:?}, which does not exist"))
         }
         _ => Ok(()),
     }

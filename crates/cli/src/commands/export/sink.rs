@@ -63,7 +63,7 @@ fn check_name(path: &Path, compression: Compression) -> anyhow::Result<()> {
     let named = Compression::of_name(Some(path));
     ensure!(
         named == Compression::None || named == compression,
-        "the ending of {name} names another compression than the flag; leave the flag out"
+        "the extension of {name} conflicts with the compression flag; omit the flag"
     );
     // As in `.tar.gz`.
     let content = if named == Compression::None { path.into() } else { path.with_extension("") };
@@ -169,7 +169,7 @@ fn explain_full(error: io::Error) -> io::Error {
     if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
         return error;
     }
-    let text = format!("the disk is full: {error}; make room, or export to another disk");
+    let text = format!("the disk is full: {error}; free up disk space, or export to another disk");
     io::Error::new(error.kind(), text)
 }
 

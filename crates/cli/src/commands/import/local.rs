@@ -28,7 +28,7 @@ const LOGGED_EVENTS: u64 = 1_000_000;
 /// committed before this returns, unless the commit itself fails.
 pub(super) fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
     let Import { args, config, bar, .. } = import;
-    let instead = "stop it, or send through it with import --to ws://ADDRESS";
+    let instead = "stop it, or publish through it with import --to ws://ADDRESS";
     let (store, mut writer) = open_to_write(config, instead)?;
     let verifier = (!args.no_verify).then(|| Verifier::new(VERIFIER_KEYS_MAX));
     let mut gate = Gate::new(import);
@@ -52,7 +52,7 @@ pub(super) fn run(import: &Import<'_>) -> anyhow::Result<Ended> {
     let loaded = block_in_place(|| writer.load(batches, count)).map_err(|error| match error {
         WriterError::Full => anyhow!(disk::why_store_is_full(config)),
         WriterError::Commit(error) => {
-            anyhow!(error).context("a commit failed; nothing of it is stored")
+            anyhow!(error).context("a commit failed; none of its events were stored")
         }
         error => error.into(),
     });

@@ -37,7 +37,7 @@ impl Directory {
         let parent = std::env::temp_dir();
         Self::create_in(&parent).with_context(|| {
             let parent = parent.display();
-            format!("cannot make a store in {parent}; set TMPDIR to a directory that you may write")
+            format!("cannot create a store in {parent}; set TMPDIR to a writable directory")
         })
     }
 

@@ -34,13 +34,13 @@ pub(super) fn fill(
     config.limits.created_at_past_s_max = None;
     config.limits.created_at_future_s_max = None;
     let exit = import::run_until(&args, &config, TO_SEED_PRIVATE_FILES, |_| Ok(stop.clone()))
-        .context("the relay did not start; give --seed a readable file of events")?;
+        .context("the relay did not start; --seed needs a readable file of events")?;
     match exit {
         Exit::Done => {}
         Exit::Interrupted => return Ok(()),
         Exit::Findings | Exit::Usage => bail!(
-            "the relay did not start, because events of --seed were refused for the reasons \
-             above; correct and sign them, or remove them"
+            "the relay did not start, because some --seed events were refused for the reasons \
+             above; fix and re-sign them, or remove them"
         ),
     }
     #[cfg(feature = "search")]

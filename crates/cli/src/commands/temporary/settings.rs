@@ -21,8 +21,8 @@ pub(super) fn load(args: &TemporaryArgs<'_>) -> anyhow::Result<Resolved> {
     let Settings { db, config: file, set } = args.settings;
     ensure!(
         db.is_none() && !has_key(set, "db"),
-        "--temporary makes a store of its own, so it takes no --db or --set db; fill that store \
-         with --seed FILE, or leave out --temporary"
+        "--temporary creates its own store, so it cannot be used with --db or --set db; fill that \
+         store with --seed FILE, or omit --temporary"
     );
     let flags = [("listen", args.listen)];
     let mut resolved = config::load_without_environment(file.as_deref(), set, &flags)?;

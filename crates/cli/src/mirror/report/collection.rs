@@ -146,8 +146,9 @@ fn advice(collection: &Collection) -> Vec<String> {
     }
     if upstreams.iter().any(|it| it.state == UpstreamState::Dead && !it.is_named) {
         lines.push(
-            "note: a dead relay of a list is left alone for a while, longer after each failure\n  \
-             next: --full connects to it at once"
+            "note: a dead relay in a relay list is skipped for a while, and for longer after each \
+             failure\n  \
+             next: --full retries it immediately"
                 .to_owned(),
         );
     }

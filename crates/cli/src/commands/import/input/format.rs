@@ -164,15 +164,15 @@ pub(super) fn advice_without_events(head: &[u8]) -> &'static str {
     let text = String::from_utf8_lossy(&head[..head.len().min(HEAD_BYTES)]).to_lowercase();
     let has = |word: &str| text.contains(word);
     if has("\0") {
-        "it is a binary file of an unknown format; `file FILE` may tell what unpacks it"
+        "it is a binary file of an unknown format; `file FILE` may identify it"
     } else if has("<!doctype html") || has("<html") {
-        "it is an HTML page; download the raw file instead, as by `curl -L -o FILE URL`"
+        "it is an HTML page; download the raw file instead, for example with `curl -L -o FILE URL`"
     } else if has("\x1b[") {
-        "it has the colours of a terminal; write it without them, as by `jq -M`"
+        "it contains terminal colours; turn them off, for example with `jq -M`"
     } else if has("{'") {
-        "it has single quotes, as Python prints; write the events with json.dumps"
+        "it uses Python-style single quotes; write the events with json.dumps"
     } else if has("\\x7b22") {
-        "it has JSON as hex; select convert_from(COLUMN, 'UTF8') in psql"
+        "it contains hex-encoded JSON; select convert_from(COLUMN, 'UTF8') in psql"
     } else if has("database dump") || has("mysql dump") || has("create table") {
         "it is an SQL dump without a column of whole events; restore it, and export with the \
          relay that wrote it"
@@ -185,14 +185,14 @@ pub(super) fn directory_error(path: &Path) -> io::Error {
     let name = path.display().to_string();
     io::Error::other(if path.join("zeolite.lock").exists() {
         format!(
-            "is a directory with a store of zeolite, in LMDB; export it: \
+            "is a directory with a zeolite store (LMDB); export it: \
              `zeolite-relay export --db {name} | zeolite-relay import --protected`"
         )
     } else if path.join("data.mdb").exists() {
         format!("is a directory that {}", LMDB.replace("DIRECTORY", &name))
     } else if path.join("toc.dat").exists() {
         format!(
-            "is a directory of pg_dump; unpack it: \
+            "is a pg_dump directory; unpack it: \
              `pg_restore --data-only -f - {name} | zeolite-relay import`"
         )
     } else {
