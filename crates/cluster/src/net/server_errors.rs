@@ -51,7 +51,7 @@ fn explain(error: &ServerError) -> String {
     format!(
         "NATS denies the permission to {operation} to {subject:?}; allow that subject in the \
          `{operation}` permissions of the user in cluster.nats_key_file, then reload NATS and this \
-         node. docs/cluster.md lists all subjects"
+         node. docs/cluster-nats.md lists all subjects"
     )
 }
 

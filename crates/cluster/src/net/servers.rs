@@ -164,7 +164,7 @@ impl Servers {
             if report.status == Some(StatusCode::NO_RESPONDERS) {
                 return Err(Misconfigured(format!(
                     "NATS does not show whether it syncs: import $SYS.REQ.SERVER.PING.VARZ as \
-                     {SERVERS:?} into this account, as docs/cluster.md shows"
+                     {SERVERS:?} into this account, as docs/cluster-nats.md shows"
                 )));
             }
             let report: Value = serde_json::from_slice(&report.payload).map_err(unavailable)?;
