@@ -16,7 +16,7 @@ fail() {
 
 [[ $* =~ ^(nats)?$ ]] || fail "usage: $0 [nats]"
 [ -x "$relay" ] || fail "there is no $relay: run cargo build --release"
-[ -z "$*" ] || command -v nats-server >/dev/null || fail "nats-server is not on PATH: see docs/cluster.md"
+[ -z "$*" ] || command -v nats-server >/dev/null || fail "nats-server is not on PATH: see docs/cluster-nats.md"
 
 dir=$(mktemp -d)
 clean_up() {
