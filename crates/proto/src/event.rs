@@ -55,7 +55,9 @@ impl Event {
     /// The `EVENT` that publishes it.
     pub fn message(&self) -> String {
         let message = [b"[\"EVENT\",", self.json(), b"]"].concat();
-        String::from_utf8(message).expect("JSON is UTF-8")
+        // Only a damaged record is not UTF-8. Its id is wrong, so the receiver rejects it.
+        String::from_utf8(message)
+            .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
     }
 
     /// Bytes of record and JSON, divided by the number of those who hold the event.

@@ -111,6 +111,16 @@ fn damaged_records_never_panic() {
     }
 }
 
+#[test]
+fn message_of_a_damaged_record_replaces_invalid_utf8() {
+    let json = event(9, 1, "[]", "\"hello\"");
+    let mut record = parse(&json).view().record().to_vec();
+    *record.last_mut().unwrap() = 0xff;
+    let damaged = Event::from_stored(EventRef::new(&record).unwrap());
+    let expected = json.replace("hello", "hell\u{fffd}");
+    assert_eq!(damaged.message(), format!("[\"EVENT\",{expected}]"));
+}
+
 /// Few different strings, so that they repeat, and some that make a tag's length take two bytes.
 fn tag() -> impl Strategy<Value = Vec<String>> {
     // As plain strings, the patterns would be compiled for each value.
