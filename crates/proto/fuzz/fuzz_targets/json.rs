@@ -148,12 +148,21 @@ fn relay_value(message: FromRelay) -> Value {
 
 fn seed_inputs() -> Vec<Vec<u8>> {
     let mut texts = seeds::events();
-    let Fields { id, pubkey, .. } = Fields::parse(&texts[0]).expect("the sample is valid");
+    let first = Fields::parse(&texts[0]).expect("the sample is valid");
+    let Fields { id, pubkey, .. } = first.clone();
     for event in seeds::events().iter().step_by(4) {
         texts.push(format!(r#"["EVENT",{event}]"#));
         texts.push(format!(r#"["AUTH",{event}]"#));
         texts.push(format!(r#"["EVENT","sub",{event}]"#));
     }
+    // Spellings that the fast path must leave to the general parser, since they are not canonical.
+    let short = Fields { tags: vec![vec!["t".into(), "/".into()]], content: "/".into(), ..first };
+    let short = short.to_json();
+    for spelling in ["/", r"\/", r"\u002f", r"\u000a", r"\u0001", r"\ud83d\ude00"] {
+        texts.push(short.replace('/', spelling));
+    }
+    texts.push(short.replace(',', ", "));
+    texts.push(short.replace('}', r#","other":[{"id":null}]}"#));
     let filters = [
         json!({"ids": [id, pubkey], "authors": [pubkey, pubkey], "kinds": [1, 0, 65_535]}),
         json!({"#e": [id], "#t": ["bread", id], "since": 1, "until": 1_099_511_627_775_u64}),
