@@ -81,7 +81,7 @@ fn errors_are_explained() {
         ),
         ("relay.name = 'a'\n[relay]", "2: duplicate key; the table [relay] already begins further"),
         ("[mirror]\n[mirror]", "2: duplicate key; to have several, begin each with [[mirror]]"),
-        ("[store]\nlog = 1", "2: unknown key store.log; did you mean log? In a file it stands"),
+        ("[store]\nlog = 1", "2: unknown key store.log; did you mean log? In a file, it must"),
         ("\n\nlisten = ", "3: "),
         ("db = \" \"", "1: db must be "),
         ("log = \"loud=very=much\"", "1: log must be "),
@@ -123,7 +123,7 @@ fn mirror_has_either_url_or_urls() {
         ("urls = []", "2: mirror.0.urls is empty"),
         ("urls = ''", "2: mirror.0.urls is empty"),
         ("urls = ['ws://a', 'ftp://b']", "2: mirror.0.urls must be a list, each a ws or wss URL"),
-        (&people, "1: mirror.0.url is missing: the people's relay lists must come from somewhere"),
+        (&people, "1: mirror.0.url is missing: the collector needs a source for the people"),
         ("url = 'ws://a'\npeople = []", "3: mirror.0.people is empty"),
         ("url = 'ws://a'\nfollows = true", "1: mirror.0: follows needs people"),
     ] {

@@ -42,7 +42,10 @@ fn logins_name_this_connection_and_this_relay() {
         (login(22242, NOW + 600, good()), None),
         (login(22242, NOW - 601, good()), Some(late)),
         (login(22242, NOW + 601, good()), Some(late)),
-        (login(1, NOW, good()), Some("invalid: an AUTH message holds an event of kind 22242")),
+        (
+            login(1, NOW, good()),
+            Some("invalid: an AUTH message must contain an event of kind 22242"),
+        ),
         (login(22242, NOW, tags("WSS://Relay.Example:443/", CHALLENGE)), None),
         (login(22242, NOW, tags("ws://relay.example", CHALLENGE)), None),
         (login(22242, NOW, tags("ws://127.0.0.1:7447/", CHALLENGE)), None),
