@@ -66,6 +66,24 @@ fn mirror_that_ends_leaves_the_newest_events_within_the_bound() {
 }
 
 #[test]
+fn flood_through_a_mirror_without_the_relays_configuration_is_no_import() {
+    let mut factory = Factory::new(1);
+    let mut note = |author, at| factory.draft(author).at(at).padded_to(50_000).build();
+    let now = now();
+    let history: Vec<_> = (1..=16).map(|days| note(0, now - days * 86_400)).collect();
+    let flood: Vec<_> = (0..60).map(|seconds| note(1, now - seconds)).collect();
+    let with_limit = "--once --set store.events_bytes_max=1MiB";
+    let (upstream, flooded) = (without_negentropy(&history), without_negentropy(&flood));
+    let mirror = Mirror::new();
+    mirror.ok(&upstream.url, with_limit);
+    mirror.ok(&flooded.url, "--once");
+    mirror.ok(&without_negentropy(&[]).url, with_limit);
+    let kept = mirror.ids();
+    assert!(kept.len() <= 21, "{} events exceed the limit", kept.len());
+    assert!(kept.is_superset(&ids_of(&history)));
+}
+
+#[test]
 fn history_returns_when_the_spam_that_displaced_it_is_deleted() {
     let history = notes(75, BASE, 20);
     let upstream = without_negentropy(&history);

@@ -110,7 +110,8 @@ impl AppState {
             0 => LoginTerms::default().unknown_signer_messages_per_min,
             messages => messages,
         };
-        let journal = config.store.events_bytes_max.map(|_| Arc::new(Journal::open(&store)));
+        let needs_journal = config.store.events_bytes_max.is_some() || Journal::exists(&store);
+        let journal = needs_journal.then(|| Arc::new(Journal::open(&store)));
         Ok(Self {
             session: Arc::new(config.session_limits()),
             store,

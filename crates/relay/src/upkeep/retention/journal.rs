@@ -44,7 +44,7 @@ impl Record {
     }
 }
 
-/// The record of a running relay that has a size limit.
+/// The record of a running relay or mirror.
 pub(crate) struct Journal {
     store: Store,
     state: Mutex<State>,
@@ -57,6 +57,12 @@ struct State {
 }
 
 impl Journal {
+    /// Whether the store has had a size limit. A mirror that is run on it without the relay's
+    /// configuration must keep the record too, or its events would pass for an import.
+    pub(crate) fn exists(store: &Store) -> bool {
+        store.dir().join(FILE).exists()
+    }
+
     pub(crate) fn open(store: &Store) -> Self {
         let record = Record { is_in_use: true, ..Record::read(store, clock::steady()) };
         let state = Mutex::new(State { record, imports_running: 0, saved: None });

@@ -108,6 +108,8 @@ impl RetentionThread {
         let retention = self.policy.current().rules.retention.clone();
         self.metrics.events_bytes_max.set(retention.bytes_max.unwrap_or_default() as f64);
         if retention.keeps_all() && self.strangers.is_none() {
+            // The journal must stay open while events arrive.
+            while self.journal.is_some() && self.rest(self.period) {}
             return;
         }
         let size = BoundedSize::new(&self.store, &retention);
