@@ -6,6 +6,7 @@
 //!
 //! Bursts are measured on a logical clock, the latest date seen so far. A backdated event therefore
 //! counts at its arrival, while a mirror that catches up in order looks like the traffic it copies.
+//! A mirror that catches up in any other order fills a [`Gap`].
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -91,6 +92,43 @@ struct Row {
     latest: u64,
     /// Whether it can be part of a burst.
     is_suspect: bool,
+    /// Whether it reached an established store more than an hour after it claims to have been sent.
+    is_late: bool,
+}
+
+/// A time without arrivals, such as an outage. For a day afterwards, events that are dated within it
+/// count at their dates, up to twice the usual traffic of that time.
+struct Gap {
+    since: u64,
+    /// The arrival time at which it closes.
+    closes_at: u64,
+    /// Twice the usual bytes per second.
+    rate_max: f64,
+    filled_bytes: u64,
+}
+
+impl Gap {
+    /// The gap from `clock`, the time of the last row, until an event arrives.
+    fn after(rows: &[Row], clock: u64, arrival: Timestamp) -> Option<Self> {
+        let history = || rows.iter().filter(|row| !row.event.lingers);
+        let mut times: Vec<u64> = history().map(|row| row.time).collect();
+        let middle = times.len().checked_sub(1)? / 2;
+        let half_s = (clock - *times.select_nth_unstable(middle).1).max(HISTORY_S_MIN);
+        let bytes: u64 = history().map(|row| row.event.bytes).sum();
+        let closes_at = arrival.0.saturating_add(DAY_S);
+        Some(Self {
+            since: clock,
+            closes_at,
+            rate_max: bytes as f64 / half_s as f64,
+            filled_bytes: 0,
+        })
+    }
+
+    /// Whether an event that was sent no later than `latest` belongs to the missed traffic.
+    fn fits(&self, latest: u64, clock: u64) -> bool {
+        let bytes_max = self.rate_max * (clock - self.since) as f64;
+        latest > self.since && (self.filled_bytes as f64) < bytes_max
+    }
 }
 
 impl Floods {
@@ -201,6 +239,7 @@ fn on_logical_clock(sample: &[Sampled], bytes_max: u64) -> Vec<Row> {
     let mut rows = Vec::with_capacity(sample.len());
     let mut clock = 0;
     let mut established_bytes = 0;
+    let mut gap: Option<Gap> = None;
     let mut unestablished = sample.iter().peekable();
     for event in sample {
         while let Some(earlier) = unestablished
@@ -211,17 +250,28 @@ fn on_logical_clock(sample: &[Sampled], bytes_max: u64) -> Vec<Row> {
         let date = event.created_at.min(event.arrival).0;
         let grace = if event.is_gift_wrap { BACKDATED_S_MAX } else { 0 };
         let latest = date.saturating_add(grace).min(event.arrival.0);
+        let is_established = established_bytes >= bytes_max / ESTABLISHED_DIVISOR;
+        gap = gap.filter(|gap| event.arrival.0 < gap.closes_at);
+        let ends_a_silence = !event.is_imported && date > clock + HISTORY_S_MIN;
+        if gap.is_none() && is_established && ends_a_silence {
+            gap = Gap::after(&rows, clock, event.arrival);
+        }
         clock = clock.max(date);
         let time = if event.is_imported {
             established_bytes += event.bytes;
             date
-        } else if established_bytes >= bytes_max / ESTABLISHED_DIVISOR {
+        } else if let Some(gap) = gap.as_mut().filter(|gap| gap.fits(latest, clock)) {
+            gap.filled_bytes += event.bytes;
+            clock.min(latest)
+        } else if is_established {
             clock
         } else {
             clock.min(latest)
         };
+        let is_late =
+            is_established && !event.is_imported && event.arrival.0 - latest > HISTORY_S_MIN;
         let latest = latest.max(time);
-        rows.push(Row { event: *event, time, latest, is_suspect: !event.is_imported });
+        rows.push(Row { event: *event, time, latest, is_suspect: !event.is_imported, is_late });
     }
     rows.sort_by_key(|row| row.time);
     rows
@@ -307,9 +357,12 @@ fn flood_in(
         return Ok(None);
     }
 
-    // The margin keeps a flood's first events from making its keys known.
+    // A flood's first events must not make its keys known. They lie just before the burst, or
+    // anywhere in the silence before it if they are backdated.
     let known_until = rows[burst.start].time.saturating_sub(HISTORY_S_MIN);
+    let late_until = range_of(|event| event.arrival.0).0.saturating_sub(BURST_S_MAX);
     let earlier = rows[..burst.start].iter().filter(|row| row.time <= known_until);
+    let earlier = earlier.filter(|row| !row.is_late || row.event.arrival.0 <= late_until);
     let earlier = earlier.filter(|row| row.event.is_imported || row.event.seq < early);
     let known_through = earlier.map(|row| row.event.seq.0).max().unwrap_or(0);
 

@@ -1,5 +1,6 @@
 //! The flood guarantee over simulated days: what a flood costs, and that steady traffic is no flood.
 
+use rand::seq::SliceRandom;
 use zeolite_testkit::TestRng;
 
 use super::*;
@@ -159,6 +160,50 @@ fn steady_traffic_at_any_rate_is_never_taken_for_a_flood() {
         let mut store = Bounded::with_room_for(LIMIT);
         store.receive(traffic, rng);
         assert_eq!(store.evictor.tally.flood_events, 0, "{traffic:?}");
+    });
+}
+
+#[test]
+fn catching_up_after_an_outage_is_no_flood_in_any_order() {
+    run_seeds("catching_up_is_no_flood", 8, |rng| {
+        let days = [4, 30, 200][rng.random_range(0..3)];
+        let missed = [LIMIT / 3, LIMIT / 2, LIMIT][rng.random_range(0..3)];
+        let outage_s = days * DAY * missed / LIMIT;
+        let mut store = Bounded::with_history(days, rng);
+        let start = store.now;
+        store.now += outage_s;
+        let wraps_in_ten = [0, 7][rng.random_range(0..2)];
+        let mut events = Vec::new();
+        for number in (0..missed).rev() {
+            let sent = start + (number + 1) * outage_s / missed;
+            events.push(if rng.random_ratio(wraps_in_ten, 10) {
+                (5_000 + number, GIFT_WRAP, sent - rng.random_range(0..2 * DAY))
+            } else {
+                (5_000 + number, NOTE, sent)
+            });
+        }
+        if rng.random() {
+            events.shuffle(rng);
+        }
+        for page in events.chunks(50) {
+            store.now += 10;
+            store.add_by(page.iter().copied());
+            store.pass(|_, _| {});
+        }
+        assert_eq!(store.evictor.tally.flood_events, 0, "{missed} events after {days} days");
+    });
+}
+
+#[test]
+fn flood_after_a_silence_leaves_half_of_the_history() {
+    run_seeds("flood_after_a_silence", 8, |rng| {
+        let days = [20, 200][rng.random_range(0..2)];
+        let mut store = Bounded::with_history(days, rng);
+        store.now += days * DAY / 20;
+        let flood = any_flood(rng);
+        store.receive(flood, rng);
+        let left = store.count_through(Seq(LIMIT));
+        assert!(left >= LIMIT / 2, "{left} of {days} days are left after {flood:?}");
     });
 }
 
