@@ -269,7 +269,7 @@ impl Writer {
 }
 
 /// Adds one segment with the wanted events above `after`, and returns the last `Seq` that it has read.
-/// It may stop before `end`, or a little past it.
+/// The segment may end before `end`, or a little past it.
 ///
 /// This thread does the work: `IndexWriter::add_document` would queue 10,000 events of any size.
 fn add_segment(
