@@ -168,7 +168,7 @@ fn reload_and_upgrade_publish_stored_messages_only_with_make_public() {
     dir.write("a.toml", "auth.private_kinds = [78, 30078]");
     for command in ["reload", "upgrade"] {
         let ran = dir.run(&format!("{command} --db store"));
-        assert!(ran.code == 1 && ran.stderr.contains("= [4, 78, 30078]"), "{ran:?}");
+        assert!(ran.code == 1 && ran.stderr.contains("= [4, 78, 1059, 21059, 30078]"), "{ran:?}");
         assert!(!stranger_reads_messages(&relay));
     }
     dir.write("a.toml", "auth.private_kinds = [78, 30078]\nauth.make_public = true");

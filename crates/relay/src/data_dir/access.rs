@@ -185,9 +185,12 @@ pub(crate) fn check(config: &Config, store: &Store) -> anyhow::Result<()> {
              {MAKE_PUBLIC}"
         )));
     }
-    let exposed = exposed_kinds(config, &saved, store)?;
+    // In a reload, the store's options have the kinds of the running relay.
+    let mut private = numbers(&store.options().private_kinds);
+    private.extend(saved.private_kinds.iter().chain(saved.served_kinds.iter().flatten()));
+    let exposed = exposed_kinds(config, &private, store)?;
     if !exposed.is_empty() {
-        let all = Vec::from_iter(&numbers(&config.auth.private_kinds) | &exposed);
+        let all = Vec::from_iter(&numbers(&config.auth.private_kinds) | &private);
         let exposed = Vec::from_iter(exposed);
         anyhow::bail!(Exposure(format!(
             "the store {db} keeps the kinds {exposed:?} private, and this configuration would show \
@@ -201,7 +204,7 @@ pub(crate) fn check(config: &Config, store: &Store) -> anyhow::Result<()> {
 /// The private kinds that only `make_public` may take off the list.
 fn exposed_kinds(
     config: &Config,
-    saved: &Restrictions,
+    private: &BTreeSet<u16>,
     store: &Store,
 ) -> anyhow::Result<BTreeSet<u16>> {
     let configured = &config.auth.private_kinds;
@@ -209,10 +212,7 @@ fn exposed_kinds(
     if configured.is_empty() {
         return Ok(BTreeSet::new());
     }
-    // In a reload, these are the kinds of the running relay.
-    let mut private = numbers(&store.options().private_kinds);
-    private.extend(saved.private_kinds.iter().chain(saved.served_kinds.iter().flatten()));
-    let dropped = &private - &numbers(configured);
+    let dropped = private - &numbers(configured);
     // The file may be lost, and then future events need protection too.
     if *configured == LoginTerms::default().private_kinds {
         return Ok(dropped);
