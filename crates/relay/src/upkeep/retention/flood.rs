@@ -82,6 +82,8 @@ struct Flood {
     known_through: Option<u64>,
     /// Whether deletion or vanish requests are much of it. Otherwise they are no part of it.
     has_requests: bool,
+    /// Whether other events are much of it. Otherwise they are no part of it.
+    has_others: bool,
 }
 
 /// A sampled event on the logical clock.
@@ -157,8 +159,9 @@ impl Floods {
         is_request: bool,
         is_known: &IsKnown<'_>,
     ) -> Result<bool, ReadError> {
-        for flood in self.list.iter().filter(|flood| flood.has_requests || !is_request) {
-            if !covers(flood.seqs, seq.0) || !covers(flood.dates, created_at.0) {
+        for flood in &self.list {
+            let has_sort = if is_request { flood.has_requests } else { flood.has_others };
+            if !has_sort || !covers(flood.seqs, seq.0) || !covers(flood.dates, created_at.0) {
                 continue;
             }
             if flood.dominant.contains(&prefix(author)) {
@@ -231,6 +234,7 @@ impl Flood {
         self.dominant.dedup();
         self.known_through = self.known_through.or(later.known_through);
         self.has_requests |= later.has_requests;
+        self.has_others |= later.has_others;
     }
 }
 
@@ -386,7 +390,8 @@ fn flood_in(
     let known_through = (unknown_bytes > dominant_bytes).then_some(known_through);
     let request_bytes: u64 = events().filter(|it| it.is_request).map(|it| it.bytes).sum();
     let has_requests = request_bytes > bytes_min / 2;
-    let flood = Flood { seqs, dates, dominant, known_through, has_requests };
+    let has_others = total - request_bytes > bytes_min / 2;
+    let flood = Flood { seqs, dates, dominant, known_through, has_requests, has_others };
     Ok((dominant_bytes + unknown_bytes > bytes_min).then_some(flood))
 }
 

@@ -151,6 +151,22 @@ fn flood_from_one_key_spares_the_gift_wraps_that_arrive_with_it() {
 }
 
 #[test]
+fn flood_of_deletion_requests_spares_the_gift_wraps_that_arrive_with_it() {
+    run_seeds("flood_of_requests_spares_gift_wraps", 1, |rng| {
+        let mut store = Bounded::with_history(20, rng);
+        for round in 0..30 {
+            store.now += 60;
+            let (now, first_key) = (store.now, 1_000 + 100 * round);
+            let requests = (first_key..first_key + 20).map(|key| (key, EXEMPT, now));
+            store.add_by(requests.chain([(500 + round, GIFT_WRAP, now)]));
+            store.pass(|_, _| {});
+        }
+        assert!(store.evictor.tally.request_bytes > 0, "the requests count as a flood");
+        assert_eq!(store.events().iter().filter(|event| event.1 == GIFT_WRAP).count(), 30);
+    });
+}
+
+#[test]
 fn steady_traffic_at_any_rate_is_never_taken_for_a_flood() {
     run_seeds("steady_traffic_is_no_flood", 10, |rng| {
         let seconds = [600, 6 * HOUR, DAY, 2 * DAY, 5 * DAY, 90 * DAY][rng.random_range(0..6)];
