@@ -100,7 +100,7 @@ fn table_that_cannot_obey_a_flag_is_named() {
     }
     for (line, advice) in [
         ("--config live.toml --db db --once".to_owned(), "it is live_only"),
-        (format!("--config a.toml --into {}", upstream.url), "alice has people, who need a store"),
+        (format!("--config a.toml --into {}", upstream.url), "alice collects people, which needs"),
         ("--config a.toml --db db --since 1d".to_owned(), "--set mirror.0.since=VALUE"),
     ] {
         let ran = collector.line(&line);
