@@ -48,8 +48,20 @@ impl Arrivals {
 
     /// `None` for an event that is newer than the last mark.
     pub(super) fn of(&self, seq: Seq) -> Option<(Timestamp, Route)> {
-        let at = self.0.partition_point(|Mark(through, ..)| *through < seq.0);
-        self.0.get(at).map(|Mark(_, time, route)| (Timestamp(*time), *route))
+        self.0.get(self.position(seq)).map(|Mark(_, time, route)| (Timestamp(*time), *route))
+    }
+
+    /// The seconds between an event's mark and the mark before it.
+    pub(super) fn silence_before(&self, seq: Seq) -> u64 {
+        let at = self.position(seq);
+        match self.0.get(at.saturating_sub(1)..=at) {
+            Some([Mark(_, earlier, _), Mark(_, time, _)]) => time.saturating_sub(*earlier),
+            _ => 0,
+        }
+    }
+
+    fn position(&self, seq: Seq) -> usize {
+        self.0.partition_point(|Mark(through, ..)| *through < seq.0)
     }
 
     /// Forgets events that the store does not have, as in a backup that is older than the marks.

@@ -30,6 +30,12 @@ const STEP_S: u64 = 300;
 /// A burst needs the size limit divided by this, on top of twice the usual rate.
 const BURST_DIVISOR: u64 = 4;
 
+/// The pause that separates two batches of arrivals.
+const PAUSE_S_MIN: u64 = 30;
+
+/// A batch before a flood is not spared if it is larger than the size limit divided by this.
+const SPARED_DIVISOR: u64 = 6;
+
 /// Floods that follow each other for longer than this are the relay's new normal traffic.
 const FLOOD_S_MAX: u64 = 3 * DAY_S;
 
@@ -51,6 +57,8 @@ pub(super) struct Sampled {
     pub(super) author: PubKey,
     pub(super) created_at: Timestamp,
     pub(super) arrival: Timestamp,
+    /// The time without any arrivals before `arrival`.
+    pub(super) silence_s: u64,
     pub(super) is_gift_wrap: bool,
     pub(super) is_imported: bool,
     pub(super) is_request: bool,
@@ -99,33 +107,16 @@ struct Row {
 }
 
 /// A time without arrivals, such as an outage. For a day afterwards, events that are dated within it
-/// count at their dates, up to twice the usual traffic of that time.
+/// count at their dates, up to the traffic that was plausibly missed.
 struct Gap {
     since: u64,
     /// The arrival time at which it closes.
     closes_at: u64,
-    /// Twice the usual bytes per second.
     rate_max: f64,
     filled_bytes: u64,
 }
 
 impl Gap {
-    /// The gap from `clock`, the time of the last row, until an event arrives.
-    fn after(rows: &[Row], clock: u64, arrival: Timestamp) -> Option<Self> {
-        let history = || rows.iter().filter(|row| !row.event.lingers);
-        let mut times: Vec<u64> = history().map(|row| row.time).collect();
-        let middle = times.len().checked_sub(1)? / 2;
-        let half_s = (clock - *times.select_nth_unstable(middle).1).max(HISTORY_S_MIN);
-        let bytes: u64 = history().map(|row| row.event.bytes).sum();
-        let closes_at = arrival.0.saturating_add(DAY_S);
-        Some(Self {
-            since: clock,
-            closes_at,
-            rate_max: bytes as f64 / half_s as f64,
-            filled_bytes: 0,
-        })
-    }
-
     /// Whether an event that was sent no later than `latest` belongs to the missed traffic.
     fn fits(&self, latest: u64, clock: u64) -> bool {
         let bytes_max = self.rate_max * (clock - self.since) as f64;
@@ -187,9 +178,8 @@ impl Floods {
         for row in rows.iter_mut().filter(|row| row.event.seq.0 <= self.accepted_through) {
             row.is_suspect = false;
         }
-        let bytes_min = bytes_max / BURST_DIVISOR;
-        while let Some(burst) = largest_burst(&rows, bytes_min) {
-            if let Some(flood) = flood_in(&rows, burst.clone(), bytes_min, is_known)? {
+        while let Some(burst) = largest_burst(&rows, bytes_max / BURST_DIVISOR) {
+            if let Some(flood) = flood_in(sample, &rows, burst.clone(), bytes_max, is_known)? {
                 self.add(flood, time_if_current(&rows[burst]));
                 break;
             }
@@ -258,7 +248,9 @@ fn on_logical_clock(sample: &[Sampled], bytes_max: u64) -> Vec<Row> {
         gap = gap.filter(|gap| event.arrival.0 < gap.closes_at);
         let ends_a_silence = !event.is_imported && date > clock + HISTORY_S_MIN;
         if gap.is_none() && is_established && ends_a_silence {
-            gap = Gap::after(&rows, clock, event.arrival);
+            let closes_at = event.arrival.0.saturating_add(DAY_S);
+            let rate_max = plausible_rate(&rows);
+            gap = Some(Gap { since: clock, closes_at, rate_max, filled_bytes: 0 });
         }
         clock = clock.max(date);
         let time = if event.is_imported {
@@ -279,6 +271,29 @@ fn on_logical_clock(sample: &[Sampled], bytes_max: u64) -> Vec<Row> {
     }
     rows.sort_by_key(|row| row.time);
     rows
+}
+
+/// The bytes per second that these rows make plausible: half as much again as their newer half had.
+fn plausible_rate<'a>(rows: impl IntoIterator<Item = &'a Row>) -> f64 {
+    let history = rows.into_iter().filter(|row| !row.event.lingers);
+    let mut history: Vec<_> = history.map(|row| (row.time, row.event.bytes)).collect();
+    history.sort_unstable();
+    let Some((last, _)) = history.last() else { return 0.0 };
+    let (middle, _) = history[(history.len() - 1) / 2];
+    let bytes: u64 = history.iter().filter(|(time, _)| *time > middle).map(|(_, it)| it).sum();
+    1.5 * bytes as f64 / (last - middle).max(HISTORY_S_MIN) as f64
+}
+
+/// Moves the start of a flood past each batch of arrivals that the silence before it explains. On a
+/// quiet relay, this keeps the last gift wraps and newcomers out of the flood that follows them.
+fn first_unexplained(sample: &[Sampled], first: u64, rate_max: f64, bytes_max: u64) -> u64 {
+    let is_unexplained = |batch: &&[Sampled]| {
+        let bytes: u64 = batch.iter().map(|event| event.bytes).sum();
+        let explained = bytes_max.min((rate_max * batch[0].silence_s as f64) as u64);
+        batch[batch.len() - 1].seq.0 >= first && bytes > explained
+    };
+    let mut batches = sample.chunk_by(|one, next| next.arrival.0 < one.arrival.0 + PAUSE_S_MIN);
+    batches.find(is_unexplained).map_or(first, |batch| first.max(batch[0].seq.0))
 }
 
 /// The rows of the window that most exceeds twice the rate of the history before it, if that excess
@@ -337,19 +352,21 @@ fn duration_s(rows: &[Row]) -> u64 {
     of_wraps.max(last.time - first.time)
 }
 
-/// The flood in a burst, if dominant and unknown keys have more than `bytes_min` of it.
+/// The flood in a burst, if dominant and unknown keys make it a burst by themselves.
 fn flood_in(
+    sample: &[Sampled],
     rows: &[Row],
     burst: Range<usize>,
-    bytes_min: u64,
+    bytes_max: u64,
     is_known: &IsKnown<'_>,
 ) -> Result<Option<Flood>, ReadError> {
+    let bytes_min = bytes_max / BURST_DIVISOR;
     let history: Vec<_> = rows[..burst.start].iter().filter(|row| !row.event.lingers).collect();
     let events = || rows[burst.clone()].iter().filter(|row| row.is_suspect).map(|row| &row.event);
     let range_of = |value: fn(&Sampled) -> u64| {
         events().map(|event| (value(event), value(event))).reduce(hull).unwrap_or_default()
     };
-    let seqs = range_of(|event| event.seq.0);
+    let mut seqs = range_of(|event| event.seq.0);
     let dates = range_of(|event| event.created_at.0);
 
     // An initial sync that brings the older events later only looks like a burst by its dates.
@@ -364,7 +381,8 @@ fn flood_in(
     // A flood's first events must not make its keys known. They lie just before the burst, or
     // anywhere in the silence before it if they are backdated.
     let known_until = rows[burst.start].time.saturating_sub(HISTORY_S_MIN);
-    let late_until = range_of(|event| event.arrival.0).0.saturating_sub(BURST_S_MAX);
+    let (first_arrival, _) = range_of(|event| event.arrival.0);
+    let late_until = first_arrival.saturating_sub(BURST_S_MAX);
     let earlier = rows[..burst.start].iter().filter(|row| row.time <= known_until);
     let earlier = earlier.filter(|row| !row.is_late || row.event.arrival.0 <= late_until);
     let earlier = earlier.filter(|row| row.event.is_imported || row.event.seq < early);
@@ -388,6 +406,9 @@ fn flood_in(
     }
     dominant.sort_unstable();
     let known_through = (unknown_bytes > dominant_bytes).then_some(known_through);
+    let until = Timestamp(first_arrival.saturating_sub(HISTORY_S_MIN));
+    let rate_max = plausible_rate(rows.iter().filter(|row| row.event.arrival <= until));
+    seqs.0 = first_unexplained(sample, seqs.0, rate_max, bytes_max / SPARED_DIVISOR);
     let request_bytes: u64 = events().filter(|it| it.is_request).map(|it| it.bytes).sum();
     let has_requests = request_bytes > bytes_min / 2;
     let has_others = total - request_bytes > bytes_min / 2;

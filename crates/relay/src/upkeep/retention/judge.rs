@@ -141,6 +141,7 @@ impl Judge<'_> {
                             author: event.pubkey(),
                             created_at: event.created_at(),
                             arrival,
+                            silence_s: self.record.arrivals.silence_before(seq),
                             is_gift_wrap: event.kind().is_gift_wrap(),
                             is_imported: route == Route::Operator,
                             is_request: is_request(event),

@@ -187,6 +187,8 @@ impl Trial {
         }
         numbers.extend(REGULARS.map(|key| self.people.short_note(key, now)));
         self.publish_as_usual(&numbers);
+        // A real clock does not jump by days before the relay has recorded these arrivals.
+        self.skip(1);
         self.history.extend(numbers.into_iter().map(|number| (number, now)));
     }
 }

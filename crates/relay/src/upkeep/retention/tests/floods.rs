@@ -224,6 +224,49 @@ fn flood_after_a_silence_leaves_half_of_the_history() {
 }
 
 #[test]
+fn backdated_flood_right_after_catching_up_leaves_half_of_the_history() {
+    run_seeds("flood_after_catching_up", 2, |rng| {
+        let mut store = Bounded::with_room_for(LIMIT);
+        store.route = Route::Network;
+        for round in 0..12 {
+            store.now += 6 * DAY;
+            let now = store.now;
+            // The relay is down in round 10, and gets those events with the next ones.
+            let dates = match round {
+                10 => vec![],
+                11 => vec![now - 6 * DAY, now],
+                _ => vec![now],
+            };
+            for date in dates {
+                store.add_by((0..LIMIT / 10).map(|number| (number % REGULARS, NOTE, date)));
+            }
+            store.pass(|_, _| {});
+        }
+        let history = store.store.last_seq();
+        let (keys, dates) = (Keys::AllFresh, Dates::AcrossTheHistory);
+        store.receive(Traffic { events: 3 * LIMIT, seconds: 0, steps: 90, keys, dates }, rng);
+        let left = store.count_through(history);
+        assert!(left >= LIMIT / 2, "{left}");
+    });
+}
+
+#[test]
+fn quiet_relay_keeps_the_gift_wraps_that_arrive_just_before_a_flood() {
+    run_seeds("gift_wraps_before_a_flood", 4, |rng| {
+        let mut store = Bounded::with_history(20, rng);
+        store.now += DAY;
+        let now = store.now;
+        store.add_by((0..LIMIT / 20).map(|number| (500 + number, GIFT_WRAP, now)));
+        let last_wrap = store.store.last_seq();
+        store.now += 60;
+        let flood = Traffic { keys: Keys::AllFresh, ..any_flood(rng) };
+        store.receive(flood, rng);
+        let wraps = store.count_through(last_wrap) - store.count_through(Seq(LIMIT));
+        assert_eq!(wraps, LIMIT / 20, "{flood:?}");
+    });
+}
+
+#[test]
 fn old_profiles_do_not_make_steady_traffic_look_like_a_flood() {
     run_seeds("old_profiles_are_no_history", 1, |rng| {
         let kinds = vec!["0".parse().unwrap()];
