@@ -296,6 +296,8 @@ impl Machine {
     pub(crate) fn forget(&mut self, span: Span) {
         self.coverage.forget(span);
         self.transfers.ledger.clear(Mark::Outdated);
+        // A fetched event has this mark if it arrived by another route meanwhile.
+        self.transfers.ledger.clear(Mark::Blocked);
         self.transfers.forget_settled();
         if span == Span::ALL {
             self.change_rules(true);
@@ -489,4 +491,25 @@ impl Machine {
 /// A number from 0 to 1.
 fn jitter(seed: u32) -> f64 {
     f64::from(seed) / f64::from(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::EventParser;
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    #[test]
+    fn removed_event_is_fetched_again_even_if_it_was_a_duplicate_when_last_fetched() {
+        let event = EventParser::new().parse(&Factory::new(1).draft(0).json()).unwrap();
+        let (id, date) = (event.id(), event.created_at().0);
+        let mut machine = Machine::new(Settings::default(), 0);
+        assert!(machine.transfers.receive(event, Origin::Fetched));
+        machine.ingested(&[(id, Outcome::Duplicate)]);
+        assert!(!machine.transfers.is_needed(&id));
+
+        machine.forget(Span { since: date, until: date });
+        assert!(machine.transfers.is_needed(&id));
+    }
 }
