@@ -13,6 +13,7 @@ use zeolite_proto::Timestamp;
 use zeolite_store::{ReadError, Store};
 
 use super::Slice;
+use super::judge::is_request;
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::retention_floor;
 use crate::limits::FLOOR_SAVE_PERIOD;
@@ -68,7 +69,6 @@ impl FloorKeeper {
 
     /// To be called before the events of a slice are removed for the store's size.
     pub(super) fn raise(&mut self, slice: &Slice) -> Result<(), ReadError> {
-        self.removed_at = Some(Instant::now());
         if slice.floor > self.policy.current().floor {
             self.policy.set_floor(slice.floor);
         }
@@ -80,10 +80,14 @@ impl FloorKeeper {
         let now = clock::steady();
         let snapshot = self.store.snapshot()?;
         for seq in &slice.seqs {
-            if let Some(event) = snapshot.get(*seq)?
-                && !policy.rules.retention.refuses(event, now, policy.floor)
-            {
+            let Some(event) = snapshot.get(*seq)? else { continue };
+            if !policy.rules.retention.refuses(event, now, policy.floor) {
                 self.policy.evicted.write().insert(&event.id(), 0);
+            }
+            // A flood of requests is evicted however much room the limit has, so room must not
+            // make the mirrors fetch it again.
+            if !is_request(event) {
+                self.removed_at = Some(Instant::now());
             }
         }
         Ok(())

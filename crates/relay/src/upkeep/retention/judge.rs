@@ -192,6 +192,6 @@ fn is_list(event: EventRef<'_>) -> bool {
     event.kind().class() == KindClass::Replaceable
 }
 
-fn is_request(event: EventRef<'_>) -> bool {
+pub(super) fn is_request(event: EventRef<'_>) -> bool {
     matches!(event.kind(), Kind::DELETION | Kind::VANISH)
 }

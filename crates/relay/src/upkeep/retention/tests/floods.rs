@@ -1,9 +1,12 @@
 //! The flood guarantee over simulated days: what a flood costs, and that steady traffic is no flood.
 
+use std::sync::Arc;
+
 use rand::seq::SliceRandom;
 use zeolite_testkit::TestRng;
 
 use super::*;
+use crate::upkeep::retention::floor::FloorKeeper;
 
 const LIMIT: u64 = 600;
 const HOUR: u64 = 3_600;
@@ -164,6 +167,23 @@ fn flood_of_deletion_requests_spares_the_gift_wraps_that_arrive_with_it() {
         assert!(store.evictor.tally.request_bytes > 0, "the requests count as a flood");
         assert_eq!(store.events().iter().filter(|event| event.1 == GIFT_WRAP).count(), 30);
     });
+}
+
+#[test]
+fn room_under_the_limit_readmits_evicted_notes_but_no_flood_of_requests() {
+    for (kind, is_readmitted) in [(NOTE, true), (EXEMPT, false)] {
+        let mut store = Bounded::with_room_for(LIMIT);
+        store.add(kind, [NOW]);
+        let id = store.store.snapshot().unwrap().get(Seq(1)).unwrap().unwrap().id();
+        let policy =
+            Arc::new(PolicyState::open(Config::default().rules(), store.store.dir()).unwrap());
+        let handover = EvictedHandover::default();
+        let mut floor = FloorKeeper::new(store.store.clone(), Arc::clone(&policy), &handover);
+        floor.raise(&Slice { seqs: vec![Seq(1)], ..Slice::new(Cause::Size) }).unwrap();
+        assert!(policy.evicted.read().contains(&id));
+        floor.lift_after(Duration::ZERO);
+        assert_eq!(policy.evicted.read().contains(&id), !is_readmitted, "kind {kind}");
+    }
 }
 
 #[test]
