@@ -289,10 +289,16 @@ impl Cli {
     /// Parses a command line. Unlike [`Parser::try_parse_from`], it keeps a `--set` before the command
     /// if another one follows it.
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let program = Self::command().mut_arg("set", |set| set.global(false));
-        let set = program.get_arguments().find(|arg| arg.get_id() == "set").cloned();
-        let program = program.mut_subcommands(|command| command.args(set.clone()));
-        let matches = wrap_help(program).try_get_matches_from(line)?;
+        let program = || {
+            let program = Self::command().mut_arg("set", |set| set.global(false));
+            let set = program.get_arguments().find(|arg| arg.get_id() == "set").cloned();
+            program.mut_subcommands(|command| command.args(set.clone()))
+        };
+        // clap returns the help as an error, so only a failed parse needs the wrapped texts.
+        let line = Vec::from_iter(line);
+        let matches = program()
+            .try_get_matches_from(&line)
+            .or_else(|_| wrap_help(program()).try_get_matches_from(&line))?;
         let mut cli = Self::from_arg_matches(&matches)?;
         let behind =
             matches.subcommand().and_then(|(_, command)| command.get_many::<String>("set"));
