@@ -171,6 +171,16 @@ impl Announcer {
         });
         compared.policy = Arc::clone(&policy);
 
+        // Before the member list is brought up to date, since it tells who was announced.
+        if self.rules.lists_all_members && compared.notices.is_none() {
+            let mut notices = Notices::load(&self.app.store, author)?;
+            if policy.floor.is_some() {
+                let listed = StoredLists::read(&self.app.store, author)?;
+                notices.presume_added(listed.members().filter(|key| policy.is_member(key)));
+            }
+            compared.notices = Some(notices);
+        }
+
         let list_ids = StoredLists::ids(&self.app.store, author)?;
         let affects_list = |key: &PubKey| !compared.is_list_full || !policy.is_member(key);
         let has_news = is_policy_new || changed.iter().any(affects_list);
@@ -185,18 +195,13 @@ impl Announcer {
             compared.lists_signed_at = has_signed.then(Instant::now);
         }
 
-        if self.rules.lists_all_members {
-            let mut notices = match compared.notices.take() {
-                Some(notices) => notices,
-                None => Notices::load(&self.app.store, author)?,
-            };
+        if let Some(notices) = &mut compared.notices {
             notices.follow(&self.app.store)?;
             notices.check_guests(changed);
             if is_policy_new {
                 notices.check_all(&policy);
             }
             self.submit(&key, notices.take_due(&policy, clock::now()))?;
-            compared.notices = Some(notices);
         }
         if let Some(profile) = &self.profile {
             let due = profile.due(&self.app.store, author, &policy, clock::now())?;
@@ -239,10 +244,14 @@ impl Announcer {
         }
         let stored = async {
             let ingest = &self.app.ingest;
-            ingest.submit_mirrored(events, Verification::Trusted, &self.sender, None).await.await
+            ingest
+                .submit_mirrored(events, Verification::Trusted, &self.sender, None)
+                .await
+                .all()
+                .await
         };
         let outcomes = self.runtime.block_on(self.stopping.run_until_cancelled(stored));
-        for outcome in outcomes.and_then(Result::ok).context("the relay is stopping")? {
+        for outcome in outcomes.flatten().context("the relay is stopping")? {
             // Another node may have been faster. The next pass compares with what it has signed.
             let is_overtaken =
                 self.node.is_some() && matches!(outcome, Outcome::Superseded | Outcome::Deleted);

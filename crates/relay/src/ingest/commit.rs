@@ -7,6 +7,7 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError};
 use zeolite_store::{CommitError, Committer, GroupCommit, PendingBatch};
 
 use super::origin::Answer;
+use super::stride::GrowthAlarm;
 use crate::metrics::Metrics;
 
 /// A message to the committer thread. If its inbox is full the admitter waits.
@@ -24,6 +25,7 @@ pub(crate) fn commit(
     committer: &mut Committer,
     inbox: &Receiver<CommitterIn>,
     metrics: &Arc<Metrics>,
+    mut alarm: GrowthAlarm,
 ) {
     let mut group = GroupCommit::default();
     while let Some(first) = next(&mut group, committer, inbox) {
@@ -42,6 +44,7 @@ pub(crate) fn commit(
         if commit_all(&mut group, committer, batches, metrics).is_err() {
             done.clear();
         }
+        alarm.on_commit(committer.stored_bytes());
         for done in done {
             // The channel has room, or the receiver is gone.
             let _ = done.try_send(());

@@ -224,6 +224,25 @@ impl MirrorBatch {
     }
 }
 
+/// The outcomes of a batch that was queued in one or more parts.
+#[derive(Default)]
+pub(crate) struct BatchOutcomes(Vec<oneshot::Receiver<Vec<Outcome>>>);
+
+impl BatchOutcomes {
+    pub(super) fn push(&mut self, part: oneshot::Receiver<Vec<Outcome>>) {
+        self.0.push(part);
+    }
+
+    /// Waits until all events are on disk or rejected. `None` if the relay has stopped.
+    pub(crate) async fn all(self) -> Option<Vec<Outcome>> {
+        let mut outcomes = Vec::new();
+        for part in self.0 {
+            outcomes.extend(part.await.ok()?);
+        }
+        Some(outcomes)
+    }
+}
+
 impl Drop for MirrorBatch {
     fn drop(&mut self) {
         if let Some(done) = self.done.take() {

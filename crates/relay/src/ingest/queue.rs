@@ -4,12 +4,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use zeolite_proto::{Event, EventError, EventRef, Outcome, Timestamp, UnhashedEvent};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use zeolite_proto::{Event, EventError, EventRef, Timestamp, UnhashedEvent};
 
 use super::brake::{Brake, Reservation};
 use super::fair_queue::FairQueue;
-use super::origin::{MirrorBatch, Origin, SenderId, Source, Upstream, Verification};
+use super::origin::{BatchOutcomes, MirrorBatch, Origin, SenderId, Source, Upstream, Verification};
 use super::plugin::Recall;
 use super::recheck::PolicyStamp;
 use crate::conn::Conn;
@@ -32,6 +32,8 @@ pub(crate) struct Ingest {
     first_permits: Arc<Semaphore>,
     /// The least an event counts for, so that the bound on bytes bounds events too.
     cost_bytes_min: usize,
+    /// What each byte of an event counts for: more than 1 on a small disk.
+    byte_cost: usize,
     has_policy_program: bool,
     pub(crate) recall: Arc<Recall>,
     /// Set on the node of a cluster.
@@ -47,11 +49,17 @@ impl Ingest {
             permits: Arc::new(Semaphore::new(INGEST_BYTES_MAX)),
             first_permits: Arc::new(Semaphore::new(FIRST_PERMITS as usize)),
             cost_bytes_min: (INGEST_BYTES_MAX / events_max.max(1)).max(1),
+            byte_cost: 1,
             has_policy_program: false,
             recall: Arc::default(),
             removals: OnceLock::new(),
             metrics,
         }
+    }
+
+    /// Lowers the bound on the bytes that are under way.
+    pub(crate) fn with_bytes_max(self, bytes_max: usize) -> Self {
+        Self { byte_cost: INGEST_BYTES_MAX / bytes_max, ..self }
     }
 
     pub(crate) fn with_policy_program(self, has_policy_program: bool) -> Self {
@@ -69,7 +77,7 @@ impl Ingest {
     ) -> Submission {
         let received = Instant::now();
         self.metrics.events_received.increment(1);
-        let cost_bytes = event.view().record().len().clamp(self.cost_bytes_min, INGEST_BYTES_MAX);
+        let cost_bytes = self.cost_bytes(event.view());
         let is_first = conn.outbox.ingest_began(cost_bytes);
         let permit = match is_first {
             true => acquire(&self.first_permits, 1).await,
@@ -82,6 +90,10 @@ impl Ingest {
         let conn = Arc::clone(conn);
         let source = Source::Client { conn, cost_bytes, is_hidden, _permit: permit };
         self.with_removals(Submission::new(source, event, Some(received), Some(stamp)))
+    }
+
+    fn cost_bytes(&self, event: EventRef<'_>) -> usize {
+        (event.record().len() * self.byte_cost).clamp(self.cost_bytes_min, INGEST_BYTES_MAX)
     }
 
     fn with_removals(&self, mut submission: Submission) -> Submission {
@@ -105,29 +117,47 @@ impl Ingest {
         }
     }
 
-    /// Queues events of a mirror, once there is room for them. The outcomes come when all are on
-    /// disk or refused. A batch counts for at most half of what may be under way, so that it never
-    /// waits for an empty queue.
+    /// Queues events of a mirror, once there is room for them. A batch with more bytes than may be under
+    /// way enters in parts, so only then are some events queued if the future is dropped. A part counts
+    /// for at most half of the bound, so that it never waits for an empty queue.
     pub(crate) async fn submit_mirrored(
         &self,
-        events: Vec<Event>,
+        mut events: Vec<Event>,
         verification: Verification,
         upstream: &Arc<Upstream>,
         admitted_at: Option<Timestamp>,
-    ) -> oneshot::Receiver<Vec<Outcome>> {
-        let cost = |event: &Event| event.record_bytes().max(self.cost_bytes_min);
-        let cost_bytes = events.iter().map(cost).sum::<usize>().min(INGEST_BYTES_MAX / 2);
-        let permit = acquire(&self.permits, cost_bytes).await;
-        self.metrics.events_received.increment(events.len() as u64);
-        let upstream = Arc::clone(upstream);
-        let (batch, outcomes) =
-            MirrorBatch::new(events.len(), verification, upstream, admitted_at, permit);
-        let submissions = events.into_iter().enumerate().map(|(at, event)| {
-            let source = Source::Mirror(Arc::clone(&batch), at);
-            self.with_removals(Submission::new(source, Received::Hashed(event), None, None))
-        });
-        self.queue.push(submissions.collect());
+    ) -> BatchOutcomes {
+        let mut outcomes = BatchOutcomes::default();
+        let mut start = 0;
+        while !events.is_empty() {
+            let rest = events.split_off(self.part_len(&events));
+            let part = std::mem::replace(&mut events, rest);
+            let cost_bytes: usize = part.iter().map(|event| self.cost_bytes(event.view())).sum();
+            let permit = acquire(&self.permits, cost_bytes.min(INGEST_BYTES_MAX / 2)).await;
+            self.metrics.events_received.increment(part.len() as u64);
+            let verification = verification.select(start..start + part.len());
+            start += part.len();
+            let upstream = Arc::clone(upstream);
+            let (batch, answered) =
+                MirrorBatch::new(part.len(), verification, upstream, admitted_at, permit);
+            outcomes.push(answered);
+            let submissions = part.into_iter().enumerate().map(|(at, event)| {
+                let source = Source::Mirror(Arc::clone(&batch), at);
+                self.with_removals(Submission::new(source, Received::Hashed(event), None, None))
+            });
+            self.queue.push(submissions.collect());
+        }
         outcomes
+    }
+
+    /// How many of these events it takes to fill half of the bound on bytes.
+    fn part_len(&self, events: &[Event]) -> usize {
+        let mut bytes = 0;
+        let fills = |event: &Event| {
+            bytes += event.record_bytes();
+            bytes * self.byte_cost >= INGEST_BYTES_MAX / 2
+        };
+        events.iter().position(fills).map_or(events.len(), |last| last + 1)
     }
 
     pub(crate) fn submit(&self, batch: &SubmissionBatch) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bip340_batch::Verifier;
 use futures_util::future::Either;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 use zeolite_mirror::{
     LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
@@ -23,7 +23,7 @@ use super::follow;
 use super::link::{CoreLink, Leases};
 use crate::config::Config;
 use crate::ingest::plugin::MirrorProgram;
-use crate::ingest::{EventGate, Upstream, Verification};
+use crate::ingest::{BatchOutcomes, EventGate, Upstream, Verification};
 use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, PLUGIN_PARTS_QUEUED_MAX, VERIFIER_KEYS_MAX};
 use crate::server::{AppState, Core, Inherited};
 use crate::system::clock;
@@ -55,7 +55,7 @@ struct Submitted {
     /// For each event, why it was refused before the queue.
     refusals: Vec<Option<Outcome>>,
     /// The outcomes of the others.
-    answers: oneshot::Receiver<Vec<Outcome>>,
+    answers: BatchOutcomes,
 }
 
 impl MirroredStore {
@@ -141,11 +141,11 @@ impl MirroredStore {
                 return vec![Outcome::Failed; count];
             };
             // A batch that is never answered was not stored.
-            interleave(refusals, answers.await.unwrap_or_default())
+            interleave(refusals, answers.all().await.unwrap_or_default())
         }
     }
 
-    /// Nothing is queued if the future is dropped.
+    /// If the future is dropped, the caller must submit all events again.
     async fn submit_to(
         &self,
         app: &AppState,

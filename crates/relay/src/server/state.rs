@@ -23,7 +23,7 @@ use crate::conn::outbox::OutboxBounds;
 use crate::conn::registry::Registry;
 use crate::conn::usage::Tracking;
 use crate::data_dir::policy::PolicyState;
-use crate::ingest::{AnswerTicket, Ingest, Pacer, Queue, Quota};
+use crate::ingest::{AnswerTicket, Ingest, Pacer, Queue, Quota, stride_bytes};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::kept::KeptEphemerals;
 use crate::live::readers::PrivateReaders;
@@ -103,6 +103,7 @@ impl AppState {
         let stranger_quota = policy.current().rules.stranger_quota_bytes().map(Quota::new);
         let search_kinds = config.search.kinds.iter().copied();
         let events_max = config.server.ingest_events_max;
+        let stride_bytes = stride_bytes(config, &store);
         let outbox = OutboxBounds::new(config.live.outbox_bytes_max);
         let tracking = Tracking::new(&config.clients, &inherited.recent_clients);
         let unknown_messages_per_min = match config.auth.unknown_signer_messages_per_min {
@@ -116,6 +117,7 @@ impl AppState {
             session: Arc::new(config.session_limits()),
             store,
             ingest: Ingest::new(Arc::clone(queue), events_max, Arc::clone(metrics))
+                .with_bytes_max(stride_bytes)
                 .with_policy_program(config.policy.plugin.is_some()),
             pacer: Arc::clone(&inherited.pacer),
             scheduler: Arc::new(QueryScheduler::new(config.server.client_memory_bytes_max)),

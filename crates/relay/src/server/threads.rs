@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use bip340_batch::Verifier;
-use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use crossbeam_channel::{Receiver, Sender, bounded, never, unbounded};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::RecentIds;
@@ -111,7 +111,8 @@ pub(super) fn start(
     let senders = stages.senders()?;
     stages.fanout(fanout_inbox, inherited.newest.clone(), senders)?;
     stages.query_workers()?;
-    let (to_committer, returned_committer) = stages.committer(committer)?;
+    let (tell_grown, grown) = bounded(1);
+    let (to_committer, returned_committer) = stages.committer(committer, tell_grown)?;
     let ephemeral_feed = inherited.ephemeral_feed.clone();
     let (to_admitter, returned_admitter) = stages.admitter(
         admitter,
@@ -124,8 +125,14 @@ pub(super) fn start(
     let checked = stages.plugin(to_admitter.clone(), Arc::clone(&inherited.policy_refusals))?;
     stages.verifiers(&verifiers, &checked)?;
     stages.members(contacts)?;
-    let start_retention =
-        stages.retention(queue, to_admitter.clone(), clock, strangers, &inherited.evicted)?;
+    let start_retention = stages.retention(
+        queue,
+        to_admitter.clone(),
+        clock,
+        strangers,
+        &inherited.evicted,
+        grown,
+    )?;
     let remover = stages.purge(to_admitter.clone(), stopping.clone())?;
     Ok(Threads {
         app: Arc::new(app),
@@ -313,14 +320,17 @@ impl Stages<'_> {
     fn committer(
         &mut self,
         mut committer: Committer,
+        grown: Sender<()>,
     ) -> io::Result<(Sender<CommitterIn>, Receiver<Committer>)> {
         let metrics = Arc::clone(&self.app.metrics);
         metrics.stored_bytes.set(committer.stored_bytes() as f64);
         metrics.archived_events.set(committer.archived_events() as f64);
+        let stride_bytes = ingest::stride_bytes(self.config, &self.app.store);
+        let alarm = ingest::GrowthAlarm::new(stride_bytes, committer.stored_bytes(), grown);
         let (to_committer, committer_inbox) = bounded(COMMITTER_INBOX_BATCHES);
         let (return_committer, returned) = bounded(1);
         self.supervisor.start("committer", move || {
-            ingest::commit(&mut committer, &committer_inbox, &metrics);
+            ingest::commit(&mut committer, &committer_inbox, &metrics, alarm);
             _ = return_committer.send(committer);
         })?;
         Ok((to_committer, returned))
@@ -426,6 +436,7 @@ impl Stages<'_> {
         clock: DeletionClock,
         strangers: Option<StrangerList>,
         handover: &Arc<EvictedHandover>,
+        grown: Receiver<()>,
     ) -> io::Result<Sender<()>> {
         let Self { config, app, .. } = *self;
         // Every series exists from the start.
@@ -442,6 +453,7 @@ impl Stages<'_> {
             metrics: Arc::clone(&app.metrics),
             clock,
             start,
+            grown: if config.store.events_bytes_max.is_some() { grown } else { never() },
             brake: RefCell::new(app.ingest.brake()),
             has_last_pass: self.role == Role::Mirror,
             period: Duration::from_secs(config.store.retention_s),

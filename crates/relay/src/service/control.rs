@@ -186,12 +186,12 @@ pub(super) fn import(
     let source = Arc::new(Upstream::import());
     let verification = Verification::unless(is_trusted);
     let outcomes = async {
-        core.app().ingest.submit_mirrored(events, verification, &source, None).await.await
+        core.app().ingest.submit_mirrored(events, verification, &source, None).await.all().await
     };
     let store = || core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
     let outcomes = match &core.app().journal {
         Some(journal) => journal.during_import(store),
         None => store(),
     };
-    outcomes.and_then(Result::ok).context("the store takes no changes")
+    outcomes.flatten().context("the store takes no changes")
 }

@@ -186,6 +186,21 @@ fn relay_on_a_full_disk_keeps_accepting_and_evicts_only_what_it_must() {
 }
 
 #[test]
+fn fast_import_does_not_outrun_eviction_on_a_small_disk() {
+    let dir = test_dir();
+    let _relay = dir.serve(&format!("db {DISK} --set store.events_bytes_max=8MiB"));
+    let mut factory = Factory::new(1);
+    let start = now() - DAY;
+    let note = |at: u64| factory.draft(at as usize % 20).at(start + at).padded_to(28_000).build();
+    let notes: Vec<_> = (0..800).map(note).collect();
+    dir.write_lines("notes", &notes);
+    dir.ok("import notes --db db");
+    assert_eq!(count_stored(&dir, "db", &notes[600..]), 200);
+    let file_bytes = std::fs::metadata(dir.path("db/data.mdb")).unwrap().len();
+    assert!(file_bytes < 13 << 20, "{file_bytes} bytes leave the search index little space");
+}
+
+#[test]
 fn flood_of_deletion_requests_larger_than_the_disk_is_evicted_before_the_history() {
     let dir = test_dir();
     let history = history(500);

@@ -120,6 +120,14 @@ impl StoredLists {
         Ok(stored)
     }
 
+    pub(super) fn members(&self) -> impl Iterator<Item = PubKey> {
+        let tags = self.members.iter().flatten();
+        tags.filter_map(|tag| match tag.as_slice() {
+            [name, key, ..] if name == "member" => key.parse().ok(),
+            _ => None,
+        })
+    }
+
     /// The events that make the stored lists say this. A role that is gone is deleted (NIP-09).
     pub(super) fn due(&self, roles: &Roles, members: MemberList, now: Timestamp) -> Vec<Draft> {
         // Later than all before, so that it replaces them and no deletion of the same second hits it.

@@ -57,6 +57,15 @@ impl Notices {
         Ok(notices)
     }
 
+    /// Counts these members as announced if no notice about them is stored. A full store has evicted
+    /// theirs, and signing them again would cost it other events at each start.
+    pub(super) fn presume_added(&mut self, members: impl Iterator<Item = PubKey>) {
+        for key in members {
+            let evicted = Announced { added: Some(Timestamp(0)), removed: None };
+            self.announced.entry(key).or_insert(evicted);
+        }
+    }
+
     /// Reads the notices that were stored since, by this node or another.
     pub(super) fn follow(&mut self, store: &Store) -> Result<(), ReadError> {
         let after = self.read_through;

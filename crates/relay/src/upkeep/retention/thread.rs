@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, never, select};
+use crossbeam_channel::{Receiver, Sender, never, select};
 use zeolite_policy::Retention;
 use zeolite_proto::Seq;
 use zeolite_store::{ArchivePart, Store};
@@ -48,6 +48,8 @@ pub(crate) struct RetentionThread {
     pub(crate) start: Receiver<()>,
     /// Disconnected when the relay stops.
     pub(crate) stop: Receiver<()>,
+    /// With a size limit, gets a message when the store has grown by a stride.
+    pub(crate) grown: Receiver<()>,
     /// On a relay for members.
     pub(crate) strangers: Option<RefCell<StrangerList>>,
     /// On a personal relay.
@@ -220,26 +222,25 @@ impl RetentionThread {
         false
     }
 
-    /// Keeps the quota for this long. False if the relay stops.
+    /// Keeps the quota for this long, or until the store has grown by a stride. False if the relay stops.
     fn rest(&self, time: Duration) -> bool {
         let end = Instant::now() + time;
         if let Some(journal) = &self.journal {
             journal.note_arrivals();
         }
-        let Some(list) = &self.strangers else {
-            return self.stop.recv_deadline(end) == Err(RecvTimeoutError::Timeout);
-        };
-        let mut arrivals = list.borrow().arrivals.clone();
+        let list = self.strangers.as_ref();
+        let mut arrivals = list.map_or_else(never, |list| list.borrow().arrivals.clone());
         loop {
-            if let Err(error) = self.keep_quota(&mut list.borrow_mut()) {
+            if let Some(Err(error)) = list.map(|list| self.keep_quota(&mut list.borrow_mut())) {
                 tracing::error!(%error, "events of non-members were not removed");
             }
             let left = end.saturating_duration_since(Instant::now());
             select! {
                 recv(self.stop) -> _ => return false,
-                recv(arrivals) -> arrived => match arrived {
-                    Ok(arrived) => list.borrow_mut().add(arrived),
-                    Err(_) => arrivals = never(),
+                recv(self.grown) -> grown => return grown.is_ok(),
+                recv(arrivals) -> arrived => match (arrived, list) {
+                    (Ok(arrived), Some(list)) => list.borrow_mut().add(arrived),
+                    _ => arrivals = never(),
                 },
                 default(left) => return true,
             }
