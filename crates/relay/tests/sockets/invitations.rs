@@ -436,6 +436,36 @@ fn members_codes_and_key_outlive_a_restart_and_lists_follow_the_configuration() 
 }
 
 #[test]
+fn restart_signs_no_notice_again_that_the_size_limit_has_evicted() {
+    let dir = tempfile::tempdir().unwrap();
+    let limited = |config: &mut Config| {
+        configure(config);
+        config.store.events_bytes_max = Some(1 << 20);
+        config.store.retention_s = 1;
+    };
+    let notices = json!({"kinds": [8_000], "#p": [pubkey(ALICE)]});
+    let relay = relay_in(dir.path(), limited);
+    await_notices(&relay, ALICE, &[8_000]);
+    let mut alice = client_as(&relay, &[ALICE]);
+    let mut factory = Factory::new(1);
+    let mut notes = (0..).map(|at| {
+        factory.draft(ALICE).at(now()).content(&at.to_string()).padded_to(50_000).build()
+    });
+    eventually("the notice is evicted", || {
+        alice.try_publish(&notes.next().unwrap()).unwrap();
+        stored(&relay, &notices).is_empty()
+    });
+    relay.stop();
+
+    let relay = relay_in(dir.path(), |config| {
+        limited(config);
+        config.policy.authors.insert(pubkey(DAVE));
+    });
+    await_notices(&relay, DAVE, &[8_000]);
+    assert_eq!(stored(&relay, &notices), [] as [Value; 0]);
+}
+
+#[test]
 fn list_names_roles_and_drops_a_holder_who_has_left() {
     let relay = relay(configure);
     welcome(&relay, BOB, &new_code(&relay));
