@@ -10,14 +10,17 @@ use zeolite_store::Store;
 use crate::config::Config;
 use crate::limits::INGEST_BYTES_MAX;
 
-/// A stride is 128 KiB on a disk of 16 MiB, and the whole ingest queue from 8 GiB.
+/// A stride is the disk divided by this, unless the disk has much to spare: 128 KiB on a disk of 16 MiB.
 const STRIDES_PER_DISK: usize = 128;
 
+/// What the disk has beyond twice the size limit is spare. A stride is at least that divided by this.
+const STRIDES_PER_SPARE: usize = 8;
+
 pub(crate) fn stride_bytes(config: &Config, store: &Store) -> usize {
-    match config.store.events_bytes_max {
-        Some(_) => (store.capacity_bytes() / STRIDES_PER_DISK).clamp(1, INGEST_BYTES_MAX),
-        None => INGEST_BYTES_MAX,
-    }
+    let Some(bytes_max) = config.store.events_bytes_max else { return INGEST_BYTES_MAX };
+    let disk = store.capacity_bytes();
+    let spare = disk.saturating_sub(bytes_max.saturating_mul(2));
+    (disk / STRIDES_PER_DISK).max(spare / STRIDES_PER_SPARE).clamp(1, INGEST_BYTES_MAX)
 }
 
 /// Sends a message whenever the store has grown by a stride.

@@ -100,6 +100,8 @@ pub(super) struct Trial {
     /// The honest users' notes and gift wraps that were stored at the last look or have come since, each
     /// with the time at which it was written.
     history: BTreeMap<Number, u64>,
+    /// The key of a flood. The guarantees are about other people's history.
+    spammer: Option<usize>,
     /// Events that only their authors and recipients may read.
     secrets: Vec<Number>,
     /// The conditions that `status` listed before anybody was hurt.
@@ -120,6 +122,7 @@ impl Trial {
             people: People::new(rng.random()),
             rng,
             history: BTreeMap::new(),
+            spammer: None,
             secrets: Vec::new(),
             standing_problems: Vec::new(),
             breaches: BTreeMap::new(),

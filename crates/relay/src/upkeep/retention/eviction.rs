@@ -19,6 +19,9 @@ use crate::upkeep::strangers::Listed;
 /// The store is sampled for floods each time that the size limit divided by this has been evicted.
 const DETECTION_DIVISOR: u64 = 32;
 
+/// A slice may evict the store's size divided by this beyond what is needed, of events that arrived late.
+const LATE_DIVISOR: u64 = 64;
+
 /// Gives the bytes that must still be evicted, from those that this pass has evicted so far.
 pub(super) type Needed<'a> = dyn Fn(u64) -> Result<u64, ReadError> + 'a;
 
@@ -190,18 +193,22 @@ impl Run<'_, '_> {
                 let place = judge.place(seq, event)?.filter(|_| !counted.contains(&seq));
                 Ok(place.filter(|place| place.rank <= rank).map(|place| place.time))
             };
+            // A small event that has arrived late must not stay in the gap that a newer one has left.
+            let late_bytes =
+                if rank == Rank::Regular { report.stored_bytes / LATE_DIVISOR } else { 0 };
             let mut reached = None;
-            let has_more = walk.advance(judge.present, &time_of, &mut |seq, event, time| {
-                slice.push(seq, event);
-                tally.flood_events += u64::from(rank.is_flood());
-                if rank == Rank::Regular && event.kind().class() != KindClass::Replaceable {
-                    reached = Some(time);
-                    let age_s = judge.present.0.saturating_sub(time.0);
-                    tally.history_bytes += event_bytes(event);
-                    tally.history_byte_seconds += event_bytes(event) as f64 * age_s as f64;
-                }
-                slice.bytes < bytes
-            })?;
+            let has_more =
+                walk.advance(judge.present, &time_of, &mut |seq, event, time, is_next_late| {
+                    slice.push(seq, event);
+                    tally.flood_events += u64::from(rank.is_flood());
+                    if rank == Rank::Regular && event.kind().class() != KindClass::Replaceable {
+                        reached = Some(time);
+                        let age_s = judge.present.0.saturating_sub(time.0);
+                        tally.history_bytes += event_bytes(event);
+                        tally.history_byte_seconds += event_bytes(event) as f64 * age_s as f64;
+                    }
+                    slice.bytes < bytes + if is_next_late { late_bytes } else { 0 }
+                })?;
 
             // The floor rejects whole seconds, so it stops short of one that is only partly evicted.
             let floor = reached.map(|time| time.saturating_sub(walk.has_more_through(time).into()));

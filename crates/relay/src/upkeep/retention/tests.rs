@@ -288,3 +288,14 @@ fn pass_ends_when_something_else_has_made_room() {
     });
     assert!(store.count(OLD..NOW) >= 1_000 - SLICE.events_max);
 }
+
+#[test]
+fn older_events_that_arrive_later_do_not_stay_in_the_gap_of_an_evicted_one() {
+    let mut store = Bounded::with_room_for(400);
+    store.add(NOTE, OLD..OLD + 410);
+    store.pass(|_, _| {});
+    store.writer.remove(Removal::Events(vec![Seq(409), Seq(410)])).unwrap();
+    store.add(NOTE, OLD - 3..OLD);
+    store.pass(|_, _| {});
+    assert_eq!((store.count(0..OLD), store.count(OLD..NOW)), (0, 398));
+}

@@ -23,6 +23,9 @@ type Key = (Timestamp, Seq);
 /// Gives an event's time, or `None` if the event is not for this walk.
 pub(super) type TimeOf<'a> = dyn Fn(Seq, EventRef<'_>) -> Result<Option<Timestamp>, ReadError> + 'a;
 
+/// Gets an event, its time, and whether the next one is late: older than one that was handed out before.
+pub(super) type Take<'a> = dyn FnMut(Seq, EventRef<'_>, Timestamp, bool) -> bool + 'a;
+
 pub(super) struct Walk {
     store: Store,
     /// No candidate is dated outside these two.
@@ -37,6 +40,8 @@ pub(super) struct Walk {
     queue: Queue,
     /// Set in a dry run, whose events stay in the store and could be found twice.
     counts_only: bool,
+    /// The latest time that it has handed out.
+    reached: Timestamp,
 }
 
 #[derive(Default)]
@@ -91,6 +96,7 @@ impl Walk {
             seen: store.snapshot()?.ceiling(),
             queue: Queue::default(),
             counts_only,
+            reached: Timestamp(0),
         })
     }
 
@@ -100,7 +106,7 @@ impl Walk {
         &mut self,
         now: Timestamp,
         time_of: &TimeOf<'_>,
-        take: &mut dyn FnMut(Seq, EventRef<'_>, Timestamp) -> bool,
+        take: &mut Take<'_>,
     ) -> Result<bool, ReadError> {
         if self.read_postdated(time_of)? || self.read_arrivals(now, time_of)? {
             return Ok(true);
@@ -173,11 +179,7 @@ impl Walk {
     }
 
     /// Looks at each event again, since its time may have changed while it was queued.
-    fn hand_out(
-        &mut self,
-        time_of: &TimeOf<'_>,
-        take: &mut dyn FnMut(Seq, EventRef<'_>, Timestamp) -> bool,
-    ) -> Result<(), ReadError> {
+    fn hand_out(&mut self, time_of: &TimeOf<'_>, take: &mut Take<'_>) -> Result<(), ReadError> {
         let store = self.store.clone();
         // An event can be queued under two times.
         let mut taken = HashSet::new();
@@ -190,8 +192,8 @@ impl Walk {
         }
 
         let snapshot = store.snapshot()?;
-        let mut due = due.into_iter();
-        for key @ (queued, seq) in due.by_ref() {
+        let mut due = due.into_iter().peekable();
+        while let Some(key @ (queued, seq)) = due.next() {
             let Some(event) = snapshot.get(seq)? else { continue };
             match time_of(seq, event)? {
                 Some(time) if time > queued => self.queue.push((time, seq)),
@@ -199,7 +201,9 @@ impl Walk {
                     if self.counts_only {
                         self.queue.counted_through = Some(key);
                     }
-                    if !take(seq, event, queued) {
+                    self.reached = self.reached.max(queued);
+                    let is_next_late = due.peek().is_some_and(|(next, _)| *next < self.reached);
+                    if !take(seq, event, queued, is_next_late) {
                         break;
                     }
                 }

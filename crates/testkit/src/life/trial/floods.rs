@@ -57,6 +57,7 @@ impl Trial {
         self.check_no_false_alarm();
         let flood = self.draw_flood();
         self.note(format_args!("{flood:?}"));
+        self.spammer = flood.key;
         let events = &self.people.events;
         self.history.retain(|&number, _| events[number].author != flood.key);
         let restart_at = self.rng.random_range(0..4 * WAVES);

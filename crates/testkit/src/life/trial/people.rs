@@ -189,6 +189,8 @@ impl Trial {
         self.publish_as_usual(&numbers);
         // A real clock does not jump by days before the relay has recorded these arrivals.
         self.skip(1);
+        let events = &self.people.events;
+        numbers.retain(|&number| self.spammer.is_none() || events[number].author != self.spammer);
         self.history.extend(numbers.into_iter().map(|number| (number, now)));
     }
 }
