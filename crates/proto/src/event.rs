@@ -1,8 +1,11 @@
 //! An event in memory, and the mark of a checked signature.
 
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
+
+use serde::ser::{Serialize, SerializeStruct, Serializer};
 
 use crate::ids::{EventId, PubKey, Timestamp};
 use crate::kind::Kind;
@@ -145,6 +148,27 @@ impl PartialEq for Event {
 }
 
 impl Eq for Event {}
+
+impl Hash for Event {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.id().hash(state);
+    }
+}
+
+/// The object of NIP-01. [`Event::json`] is faster, and has the same members.
+impl Serialize for Event {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let mut object = to.serialize_struct("Event", 7)?;
+        object.serialize_field("id", &self.id())?;
+        object.serialize_field("pubkey", &self.pubkey())?;
+        object.serialize_field("created_at", &self.created_at().0)?;
+        object.serialize_field("kind", &self.kind().0)?;
+        object.serialize_field("tags", self.tags())?;
+        object.serialize_field("content", self.content())?;
+        object.serialize_field("sig", &self.view().sig().to_string())?;
+        object.end()
+    }
+}
 
 /// A public key, the id that it signed, and the signature: what a BIP-340 verifier takes.
 pub type SignedId = ([u8; 32], [u8; 32], [u8; 64]);

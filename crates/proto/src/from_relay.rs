@@ -4,6 +4,7 @@
 //! strings, names in lower case, missing texts, extra elements, a cap that is a number, a string or an object.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, SeqAccess, Visitor};
 use serde_json::Value;
@@ -20,6 +21,9 @@ use crate::relay_msg::EoseHint;
 /// One message from relay to client (NIP-01, 42, 45, 67, 77).
 ///
 /// Subscription ids are the peer's text: they need not be ids that this side ever gave out.
+///
+/// The wait that may follow a `rate-limited:` text (NIP-01) is appended to that text, where people can read it.
+/// [`Self::named_wait`] returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FromRelay {
     /// `["EVENT",<sub>,<event>]`; the id is checked, the signature is not.
@@ -68,6 +72,12 @@ const COMPOSITE_BYTES_MAX: usize = 1024;
 /// queued. Usual ones have less than 100 bytes.
 const TEXT_BYTES_MAX: usize = 4096;
 
+/// What stands before and after the milliseconds of a wait at the end of a text.
+const WAIT_WORDS: (&str, &str) = (" (retry in ", " ms)");
+
+/// The text before a wait is cut to this length, so that the wait survives where long texts are shortened.
+const WAIT_TEXT_BYTES_MAX: usize = 200;
+
 impl FromRelay {
     /// The id of an `OK false` that names no event. The Python package `nostr-relay` refuses so.
     pub const NO_ID: EventId = EventId([0; 32]);
@@ -83,6 +93,12 @@ impl FromRelay {
             let of_event = events.take_fault(&error).map(|fault| fault.to_string());
             of_event.unwrap_or_else(|| json::error_text(&error))
         })
+    }
+
+    /// The wait that the text of a parsed `OK` or `CLOSED` names.
+    pub fn named_wait(text: &str) -> Option<Duration> {
+        let (_, millis) = text.strip_suffix(WAIT_WORDS.1)?.rsplit_once(WAIT_WORDS.0)?;
+        millis.parse().ok().map(Duration::from_millis)
     }
 
     fn parse_compact_event(json: &str, events: &mut EventParser) -> Option<Self> {
@@ -125,10 +141,10 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
                 } else {
                     EventId::from_hex(&id).map_err(A::Error::custom)?
                 };
-                FromRelay::Ok { id, accepted, text: optional_text(seq)? }
+                FromRelay::Ok { id, accepted, text: text_with_wait(seq)? }
             }
             "EOSE" => FromRelay::Eose { sub: text(seq)?, hint: hint(&any(seq)?) },
-            "CLOSED" => FromRelay::Closed { sub: text(seq)?, text: optional_text(seq)? },
+            "CLOSED" => FromRelay::Closed { sub: text(seq)?, text: text_with_wait(seq)? },
             "NOTICE" => FromRelay::Notice { text: optional_text(seq)? },
             "AUTH" => FromRelay::Auth { challenge: optional_text(seq)? },
             "COUNT" => FromRelay::Count { sub: text(seq)?, count: number(&any(seq)?) },
@@ -158,6 +174,17 @@ fn optional_text<'de, A: SeqAccess<'de>>(seq: &mut A) -> Result<Box<str>, A::Err
     let start = |text: &str| Ok(text[..text.floor_char_boundary(TEXT_BYTES_MAX)].into());
     let mut from = serde_json::Deserializer::from_str(raw);
     Ok(ReadStr("a text", start).deserialize(&mut from).unwrap_or_default())
+}
+
+/// A reason, and the milliseconds that may follow one of a rate limit.
+fn text_with_wait<'de, A: SeqAccess<'de>>(seq: &mut A) -> Result<Box<str>, A::Error> {
+    let text = optional_text(seq)?;
+    if !text.contains("rate-limited:") {
+        return Ok(text);
+    }
+    let Some(millis) = number(&any(seq)?) else { return Ok(text) };
+    let start = &text[..text.floor_char_boundary(WAIT_TEXT_BYTES_MAX)];
+    Ok(format!("{start}{}{millis}{}", WAIT_WORDS.0, WAIT_WORDS.1).into())
 }
 
 /// The next element whatever it is; null at the end.

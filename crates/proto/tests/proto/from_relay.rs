@@ -155,6 +155,29 @@ fn our_own_messages_are_read() {
     }
 }
 
+#[test]
+fn wait_of_a_rate_limit_is_read() {
+    let long = format!("rate-limited: {}", "é".repeat(3_000));
+    for (text, wait, expected_ms) in [
+        ("rate-limited: wait", r#","20000""#, Some(20_000)),
+        ("rate-limited: wait", ",1500", Some(1_500)),
+        (&long, ",7", Some(7)),
+        ("rate-limited: wait", "", None),
+        ("rate-limited: wait", r#","soon""#, None),
+        ("rate-limited: wait", ",-1", None),
+        ("blocked: no", ",5", None),
+    ] {
+        for head in [format!(r#""OK","{}",false"#, "ab".repeat(32)), r#""CLOSED","s""#.to_owned()] {
+            let parsed = parse(&format!(r#"[{head},"{text}"{wait}]"#));
+            let (Ok(FromRelay::Ok { text, .. }) | Ok(FromRelay::Closed { text, .. })) = parsed
+            else {
+                panic!("{parsed:?}")
+            };
+            assert_eq!(FromRelay::named_wait(&text).map(|wait| wait.as_millis()), expected_ms);
+        }
+    }
+}
+
 proptest! {
     /// No text makes the parser panic.
     #[test]
