@@ -14,8 +14,9 @@ use crate::pace::Pace;
 use crate::refusal::{Refusal, Refused};
 use crate::wire;
 
-/// Timeouts for which a rate limit is waited out. The default makes it two minutes.
-const RATE_PATIENCE_TIMEOUTS: u32 = 4;
+/// Timeouts for which a rate limit is waited out. The default makes it five minutes, since some relays refill
+/// once a minute and several visits share that.
+const RATE_PATIENCE_TIMEOUTS: u32 = 10;
 
 /// The latest `CLOSE`s, which are sent again if the relay may have dropped them.
 const CLOSES_KEPT: usize = 4;

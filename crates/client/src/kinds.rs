@@ -40,16 +40,14 @@ impl Default for KindRules {
 }
 
 impl KindRules {
-    /// Keeps these kinds apart from the others. False if that changes nothing.
-    pub(crate) fn set_apart(&mut self, kinds: &[Kind]) -> bool {
-        let before = self.apart;
+    /// Keeps these kinds apart from the others, as far as there is room.
+    pub(crate) fn set_apart(&mut self, kinds: &[Kind]) {
         for kind in kinds {
             let is_its_place = |place: &&mut Option<Kind>| place.is_none_or(|apart| apart == *kind);
             if let Some(place) = self.apart.iter_mut().find(is_its_place) {
                 *place = Some(*kind);
             }
         }
-        self.apart != before
     }
 
     /// Whether a piece has only kinds that the relay has refused, or private ones in place of none.

@@ -5,6 +5,7 @@ mod narrowing;
 use serde::{Deserialize, Serialize};
 use zeolite_proto::{Event, Filter, Timestamp};
 
+pub use self::narrowing::{NextStep, RejectedRequest};
 use crate::limits::RelayLimits;
 use crate::lists::{List, ListLimits};
 use crate::refusal::{Refusal, Refused};

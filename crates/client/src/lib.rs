@@ -38,7 +38,7 @@ pub use connector::{ConnectionError, Connector, DialFailure, Reach, Traffic};
 pub use hosts::Hosts;
 pub use incoming::Incoming;
 pub use kinds::{KindRules, PRIVATE_KINDS, is_rare};
-pub use knowledge::{Bounds, Habits, Knowledge, LiveForm};
+pub use knowledge::{Bounds, Habits, Knowledge, LiveForm, NextStep, RejectedRequest};
 pub use limits::{BACKOFF_MAX, RelayLimits};
 pub use lists::{List, ListLimits, split_filter};
 pub use login::Login;

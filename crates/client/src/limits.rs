@@ -6,6 +6,9 @@ use std::time::Duration;
 pub(crate) const BACKOFF_MIN: Duration = Duration::from_millis(500);
 pub const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
+/// The longest wait that a relay can impose with one `rate-limited:` answer.
+pub(crate) const NAMED_WAIT_MAX: Duration = Duration::from_secs(300);
+
 /// Events that wait to be sent until an upload has no room.
 pub(crate) const WAITING_EVENTS_MAX: usize = 4096;
 

@@ -40,6 +40,11 @@ impl List {
         }
     }
 
+    /// The length to try after this filter's list was too long.
+    pub(crate) fn shorter_len(self, filter: &Filter) -> usize {
+        SMALLER.into_iter().find(|size| *size < self.len(filter)).unwrap_or(1)
+    }
+
     /// The filter with only these values of the list.
     pub fn slice(self, filter: &Filter, range: Range<usize>) -> Filter {
         let mut part = filter.clone();
@@ -107,9 +112,12 @@ impl ListLimits {
 
     /// Notes that this filter's list is too long.
     pub fn shorten(&mut self, list: List, filter: &Filter) {
-        let smaller = SMALLER.into_iter().find(|size| *size < list.len(filter));
+        self.limit(list, list.shorter_len(filter));
+    }
+
+    pub(crate) fn limit(&mut self, list: List, size: usize) {
         let limit = self.of(list);
-        *limit = smaller.unwrap_or(1).min(*limit);
+        *limit = size.min(*limit);
     }
 
     /// How many values of a list go into one piece.

@@ -123,7 +123,11 @@ impl Pace {
     }
 
     pub(crate) fn pause(&mut self, now: Duration) {
-        self.next_at = self.next_at.max(now + PAUSE);
+        self.wait_until(now + PAUSE);
+    }
+
+    pub(crate) fn wait_until(&mut self, time: Duration) {
+        self.next_at = self.next_at.max(time);
     }
 
     /// Waits, and leaves more time between messages afterwards.

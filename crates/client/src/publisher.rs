@@ -180,10 +180,6 @@ impl Publisher {
     fn take_outcomes(&mut self, news: &mut Vec<Published>) {
         while let Some(event) = self.upload.poll() {
             let UploadEvent::Done { id, outcome, .. } = event else { continue };
-            // The relay may want a login only for some events.
-            if matches!(outcome, UploadOutcome::Barred(_)) {
-                self.upload.renew();
-            }
             news.push(Published::Done { id, outcome });
         }
     }

@@ -2,7 +2,11 @@
 //! whether it is final; words only tell what a smaller or later request may change. Where neither
 //! tells, the line asks once more, and takes the same answer for final.
 
-use zeolite_proto::{Filter, Kind};
+use std::time::Duration;
+
+use zeolite_proto::{Filter, FromRelay, Kind};
+
+use crate::limits::NAMED_WAIT_MAX;
 
 /// The kinds of refusal, each with its own reaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +61,11 @@ impl Refused {
     /// Whether the same request may be served with other kinds. A login is often wanted for only some.
     pub fn may_be_about_kinds(&self) -> bool {
         (self.kind == Refusal::Auth && !self.is_for_members()) || self.is_about_kinds()
+    }
+
+    /// The wait that a rate limit names (NIP-01), within a bound.
+    pub(crate) fn named_wait(&self) -> Option<Duration> {
+        FromRelay::named_wait(&self.text).map(|wait| wait.min(NAMED_WAIT_MAX))
     }
 
     /// Whether the relay says that it serves only its members, so that no other filter can help.

@@ -26,7 +26,7 @@ const IN_FLIGHT_START: usize = 8;
 
 /// How many times longer a rate limit is waited out for events than for requests. The default makes it 80
 /// minutes, since haven refills once an hour.
-const RATE_PATIENCE_FACTOR: u32 = 40;
+const RATE_PATIENCE_FACTOR: u32 = 16;
 
 /// After so long a pause, stored events are read again: they may have been deleted meanwhile.
 const REREAD_AFTER: Duration = Duration::from_secs(60);
@@ -77,7 +77,7 @@ pub enum UploadOutcome {
     },
     /// The relay may take it another time.
     Failed(String),
-    /// The relay requires a login before it accepts anything.
+    /// The relay requires a login for it, and may do so for all events.
     Barred(String),
     /// Only its author may send it.
     Protected,
@@ -306,7 +306,12 @@ impl Upload {
         self.catch_up_events
     }
 
-    /// About how long the events without an outcome will take, if the relay limits their rate.
+    /// Whether the relay limits the rate of the events without an outcome.
+    pub fn is_throttled(&self) -> bool {
+        self.throttle.has_met_limit()
+    }
+
+    /// About how long those will take, once the relay's rate is known.
     pub fn time_left(&self) -> Option<Duration> {
         Some(self.throttle.time_per_event()?.mul_f64(self.busy.len() as f64))
     }
@@ -477,7 +482,7 @@ impl Upload {
         }
         client.note_answer(Asker::Upload, sending.sent_at, sending.bytes);
         self.accepted += 1;
-        self.throttle.note_answer();
+        self.throttle.note_answer(sending.sent_at);
         if self
             .control
             .as_ref()
@@ -489,11 +494,11 @@ impl Upload {
         self.settle(&sending, outcome, client);
     }
 
-    fn slow_down(&mut self, sending: Sending, text: String, client: &mut Client) {
-        let pause = self.throttle.pause(sending.sent_at, client.now());
+    fn slow_down(&mut self, sending: Sending, refused: Refused, client: &mut Client) {
+        let pause = self.throttle.pause(sending.sent_at, client.now(), refused.named_wait());
         let patience = client.patience.rate_limit.saturating_mul(RATE_PATIENCE_FACTOR);
         if client.now() - self.throttle.stalled_at >= patience {
-            self.verdict = Some(UploadOutcome::Failed(text));
+            self.verdict = Some(UploadOutcome::Failed(refused.text));
         }
         // A relay may close the idle connection in each pause.
         client.note_gain();
@@ -517,7 +522,7 @@ impl Upload {
 
     fn refuse(&mut self, mut sending: Sending, refused: Refused, client: &mut Client) {
         if refused.kind == Refusal::RateLimited {
-            return self.slow_down(sending, refused.text, client);
+            return self.slow_down(sending, refused, client);
         }
         if refused.kind == Refusal::Failed && sending.failed_after != Some(self.accepted) {
             sending.failed_after = Some(self.accepted);
@@ -537,21 +542,22 @@ impl Upload {
         };
         let outcome = match kind {
             Refusal::TooLarge => UploadOutcome::TooLarge { bytes: sending.bytes, text: Some(text) },
-            // A relay that has accepted events refuses this one for what it is.
-            Refusal::Auth if self.accepted == 0 || client.login().is_missing() => {
-                UploadOutcome::Barred(text)
+            Refusal::Failed => {
+                self.verdict = Some(UploadOutcome::Failed(text.clone()));
+                UploadOutcome::Failed(text)
             }
-            Refusal::Failed => UploadOutcome::Failed(text),
             _ => {
                 client.note_answer(Asker::Upload, sending.sent_at, 0);
-                self.throttle.note_answer();
+                self.throttle.note_answer(sending.sent_at);
                 self.in_flight_max = self.limits.send_events_max.min(self.in_flight_max + 1);
-                UploadOutcome::Refused(text)
+                // A relay that has accepted events refuses this one for what it is.
+                if kind == Refusal::Auth && (self.accepted == 0 || client.login().is_missing()) {
+                    UploadOutcome::Barred(text)
+                } else {
+                    UploadOutcome::Refused(text)
+                }
             }
         };
-        if matches!(outcome, UploadOutcome::Barred(_) | UploadOutcome::Failed(_)) {
-            self.verdict = Some(outcome.clone());
-        }
         self.settle(&sending, outcome, client);
     }
 }

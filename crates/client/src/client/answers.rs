@@ -81,6 +81,9 @@ impl Client {
             });
         }
         self.trouble(format!("REQ refused: {text}"));
+        if let Some(wait) = refused.named_wait() {
+            self.pace.wait_until(self.now + wait);
+        }
         let ending =
             if is_live { Ending::Refused(refused) } else { self.judge(asker, sent_at, refused) };
         Some(Reply { asker, id, ending })
@@ -152,7 +155,7 @@ impl Client {
     }
 
     /// Closes the requests from before this time to which the relay has not reacted, so that they are sent again.
-    /// Some relays drop what comes right after the handshake.
+    /// Some relays drop what comes right after the handshake. Silence gives no reason, so each is `Unclear`.
     pub fn take_unanswered(&mut self, sent_before: Duration) -> Vec<Reply> {
         let early = self.requests.iter().filter(|request| request.sent_at < sent_before);
         let replies: Vec<Reply> = early
@@ -160,7 +163,7 @@ impl Client {
             .map(|&Request { asker, id, .. }| Reply {
                 asker,
                 id,
-                ending: Ending::Again(Refusal::RateLimited),
+                ending: Ending::Again(Refusal::Unclear),
             })
             .collect();
         replies.iter().for_each(|reply| self.close(reply.id));

@@ -1,9 +1,16 @@
-//! How filters are cut after a refusal, so that it costs only the refused part. Each step can be taken a
-//! bounded number of times, so a caller may ask again for as long as one is taken.
+//! What to do after a relay has rejected a request, so that the rejection costs only the rejected part.
+//!
+//! [`Knowledge::next_step`] decides and changes nothing; [`Knowledge::apply`] records the decision. Each step
+//! can be taken a bounded number of times, so a caller may ask again until it is told to give up.
+
+#[cfg(test)]
+mod tests;
+
+use std::slice;
 
 use zeolite_proto::{Filter, Kind};
 
-use super::Knowledge;
+use super::{Knowledge, LiveForm};
 use crate::kinds::{PRIVATE_KINDS, is_rare};
 use crate::lists::List;
 use crate::refusal::{Refusal, Refused};
@@ -11,88 +18,261 @@ use crate::refusal::{Refusal, Refused};
 /// Pieces into which refusals may cut all filters: 10,000 authors in lists of 5.
 const PIECES_MAX: usize = 2048;
 
-impl Knowledge {
-    /// Changes the [`lists`](Self::lists) as the refusal of `piece` suggests, which is a piece of one of
-    /// `filters`. If it returns true, split the filters again and ask for the new pieces.
-    pub fn narrow(&mut self, filters: &[Filter], piece: &Filter, refused: &Refused) -> bool {
-        if self.set_kinds_apart(piece, refused) {
-            return true;
-        }
-        match refused.kind {
-            _ if is_rare(piece) => false,
-            Refusal::LongList | Refusal::TooLarge => self.shorten(filters, piece, refused),
-            Refusal::Auth | Refusal::Final | Refusal::Unclear
-                if self.is_private_rest(filters, piece) =>
-            {
-                self.lists.kind_rules.set_apart(piece.kinds.as_deref().unwrap_or_default())
-            }
-            _ if !refused.may_be_about_kinds() || self.lists.kind_rules.is_apart(piece) => false,
-            _ if piece.kinds.is_none() => self.try_all_kinds(refused),
-            // Public kinds need the login too.
-            Refusal::Auth => self.give_up_kinds(|first| first.kind == Refusal::Auth),
-            _ => match piece.kinds.as_deref() {
-                Some(only @ [_]) => self.lists.kind_rules.set_apart(only),
-                _ => self.shorten(filters, piece, refused),
-            },
+/// How to change a rejected request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NextStep {
+    /// Request these kinds separately from all others.
+    SetKindsApart(Vec<Kind>),
+    /// Put at most this many values into lists of this sort.
+    ShortenList(List, usize),
+    /// List all kinds in filters that have none.
+    NameAllKinds,
+    /// Go back to filters without kinds, since naming them only multiplies the rejection.
+    OmitKinds,
+    /// Ask for no stored events in this way.
+    ChangeLiveForm(LiveForm),
+    /// Put fewer filters into every subscription.
+    PackFewerFilters,
+    /// Send the two halves of this subscription separately.
+    Divide,
+    /// No change would help.
+    GiveUp,
+}
+
+/// A rejected request, and what its sender can still try.
+#[derive(Clone, Copy, Debug)]
+pub struct RejectedRequest<'a> {
+    /// All filters of the sender, and the pieces of them that were in the request.
+    filters: &'a [Filter],
+    pieces: &'a [Filter],
+    is_subscription: bool,
+    allows_trials: bool,
+    is_retry: bool,
+    is_logged_in: bool,
+    has_spare_slot: bool,
+}
+
+impl<'a> RejectedRequest<'a> {
+    /// A query for `piece`, which is a piece of one of `filters`.
+    pub fn query(filters: &'a [Filter], piece: &'a Filter) -> Self {
+        Self { is_subscription: false, ..Self::subscription(filters, slice::from_ref(piece)) }
+    }
+
+    /// A live subscription for these pieces of `filters`.
+    pub fn subscription(filters: &'a [Filter], pieces: &'a [Filter]) -> Self {
+        Self {
+            filters,
+            pieces,
+            is_subscription: true,
+            allows_trials: false,
+            is_retry: false,
+            is_logged_in: false,
+            has_spare_slot: false,
         }
     }
 
-    /// As [`Self::narrow`], for an objection whose words suggest nothing: it tries shorter lists, and then
-    /// gives kinds to a filter without any. That can take many requests.
-    pub fn narrow_by_trial(
-        &mut self,
+    /// Whether a query may be changed by trial and error if the relay's message suggests nothing. That can
+    /// take many requests.
+    #[must_use]
+    pub fn allows_trials(self, allows_trials: bool) -> Self {
+        Self { allows_trials, ..self }
+    }
+
+    /// Whether the subscription was given up before, so that its other forms are known to fail.
+    #[must_use]
+    pub fn is_retry(self, is_retry: bool) -> Self {
+        Self { is_retry, ..self }
+    }
+
+    #[must_use]
+    pub fn is_logged_in(self, is_logged_in: bool) -> Self {
+        Self { is_logged_in, ..self }
+    }
+
+    /// Whether the relay allows one more subscription.
+    #[must_use]
+    pub fn has_spare_slot(self, has_spare_slot: bool) -> Self {
+        Self { has_spare_slot, ..self }
+    }
+}
+
+impl Knowledge {
+    /// Decides how to change a request that the relay has rejected.
+    pub fn next_step(&self, request: RejectedRequest<'_>, refused: &Refused) -> NextStep {
+        let RejectedRequest { filters, pieces, .. } = request;
+        let step = match pieces {
+            [] => None,
+            [piece] if !request.is_subscription => self
+                .step_for_piece(filters, piece, refused)
+                .or_else(|| self.trial(filters, piece, refused).filter(|_| request.allows_trials)),
+            // Some relays count filters, and would never admit so many at once.
+            [_, _, ..] if refused.kind == Refusal::RateLimited => {
+                request.has_spare_slot.then_some(NextStep::Divide)
+            }
+            _ => self
+                .other_form(request, refused)
+                .filter(|_| !request.is_retry)
+                .or_else(|| self.division(request, refused)),
+        };
+        step.unwrap_or(NextStep::GiveUp)
+    }
+
+    /// Records a step that was decided for this refusal. Split the filters by [`Self::lists`] again afterwards.
+    /// Packing and dividing subscriptions is left to the caller.
+    pub fn apply(&mut self, step: &NextStep, refused: &Refused) {
+        match step {
+            NextStep::SetKindsApart(kinds) => self.lists.kind_rules.set_apart(kinds),
+            NextStep::ShortenList(list, size) => self.lists.limit(*list, *size),
+            NextStep::NameAllKinds => self.note_kindless_refusal(refused.clone()),
+            NextStep::OmitKinds => self.lists.kind_rules.needs_kinds = false,
+            NextStep::ChangeLiveForm(form) => self.habits.live_form = *form,
+            NextStep::PackFewerFilters | NextStep::Divide | NextStep::GiveUp => {}
+        }
+    }
+
+    /// Decides the next step and applies it.
+    pub fn take_next_step(&mut self, request: RejectedRequest<'_>, refused: &Refused) -> NextStep {
+        let step = self.next_step(request, refused);
+        self.apply(&step, refused);
+        step
+    }
+
+    /// What the relay's message suggests for one piece.
+    fn step_for_piece(
+        &self,
         filters: &[Filter],
         piece: &Filter,
         refused: &Refused,
-    ) -> bool {
-        let is_explained = refused.is_about_kinds() || refused.is_for_members();
-        if !refused.is_objection() || is_explained || is_rare(piece) {
-            return false;
+    ) -> Option<NextStep> {
+        if let Some(step) = self.suspect_kinds(piece, refused) {
+            return Some(step);
         }
-        self.shorten(filters, piece, refused)
-            || (piece.kinds.is_none() && self.try_all_kinds(refused))
-            || self.give_up_kinds(|first| first == refused)
+        match (refused.kind, piece.kinds.as_deref()) {
+            _ if is_rare(piece) => None,
+            (Refusal::LongList | Refusal::TooLarge, _) => {
+                self.shorter_list(filters, piece, refused)
+            }
+            (Refusal::Auth | Refusal::Final | Refusal::Unclear, kinds)
+                if self.is_private_rest(filters, piece) =>
+            {
+                self.kinds_apart(kinds.unwrap_or_default())
+            }
+            _ if !refused.may_be_about_kinds() || self.lists.kind_rules.is_apart(piece) => None,
+            (_, None) => self.all_kinds(),
+            // Public kinds need the login too.
+            (Refusal::Auth, _) => self.no_kinds(|first| first.kind == Refusal::Auth),
+            (_, Some(only @ [_])) => self.kinds_apart(only),
+            _ => self.shorter_list(filters, piece, refused),
+        }
     }
 
-    /// Keeps the kinds apart that a refusal of this filter is about: those that it names, or else the private
-    /// ones. False if there are none.
-    pub fn set_kinds_apart(&mut self, filter: &Filter, refused: &Refused) -> bool {
-        let named = refused.named_kinds(filter);
-        let suspects: Vec<Kind> = match filter.kinds.as_deref().unwrap_or_default() {
-            _ if refused.is_for_members() => return false,
+    /// For an objection that suggests nothing: shorter lists, then all kinds, then none again.
+    fn trial(&self, filters: &[Filter], piece: &Filter, refused: &Refused) -> Option<NextStep> {
+        let is_explained = refused.is_about_kinds() || refused.is_for_members();
+        if !refused.is_objection() || is_explained || is_rare(piece) {
+            return None;
+        }
+        self.shorter_list(filters, piece, refused)
+            .or_else(|| self.all_kinds().filter(|_| piece.kinds.is_none()))
+            .or_else(|| self.no_kinds(|first| first == refused))
+    }
+
+    /// A change of all subscriptions.
+    fn other_form(&self, request: RejectedRequest<'_>, refused: &Refused) -> Option<NextStep> {
+        let RejectedRequest { filters, pieces, .. } = request;
+        let may_be_form = refused.is_objection()
+            && !refused.is_about_kinds()
+            && !self.lists.kind_rules.is_apart(&pieces[0]);
+        if may_be_form && self.habits.live_form == LiveForm::LimitZero {
+            return Some(NextStep::ChangeLiveForm(LiveForm::LimitOne));
+        }
+        if let Some(step) = pieces.iter().find_map(|piece| self.suspect_kinds(piece, refused)) {
+            return Some(step);
+        }
+        let has_kinds = pieces.iter().any(|piece| piece.kinds.is_some());
+        match pieces {
+            [_, _, ..] if may_be_form || refused.kind == Refusal::TooLarge => {
+                Some(NextStep::PackFewerFilters)
+            }
+            // Dividing the subscription shows which piece is meant.
+            [_, _, ..] if has_kinds && refused.may_be_about_kinds() => None,
+            _ => {
+                let longest = pieces.iter().max_by_key(|piece| piece.value_count())?;
+                self.step_for_piece(filters, longest, refused)
+            }
+        }
+    }
+
+    /// Divides a subscription of which only some pieces may be rejected. A login gives access to private
+    /// kinds only in the pieces that name its key.
+    fn division(&self, request: RejectedRequest<'_>, refused: &Refused) -> Option<NextStep> {
+        let [first, _, ..] = request.pieces else { return None };
+        let may_differ = match first.kinds.as_deref() {
+            Some(kinds) if are_private(kinds) => request.is_logged_in,
+            _ => !self.lists.kind_rules.is_apart(first),
+        };
+        (may_differ && refused.may_be_about_kinds()).then_some(NextStep::Divide)
+    }
+
+    /// Sets apart the kinds that the refusal names, or else the private ones.
+    fn suspect_kinds(&self, piece: &Filter, refused: &Refused) -> Option<NextStep> {
+        let named = refused.named_kinds(piece);
+        let suspects: Vec<Kind> = match piece.kinds.as_deref().unwrap_or_default() {
+            _ if refused.is_for_members() || self.lists.kind_rules.is_apart(piece) => return None,
             // Most relays want a login for a private kind alone, and serve lists that have it.
-            [_] if refused.kind == Refusal::Auth => return false,
+            [_] if refused.kind == Refusal::Auth => return None,
             _ if !named.is_empty() => named,
             kinds @ [_, _, ..] if refused.is_objection() || refused.kind == Refusal::Auth => {
                 PRIVATE_KINDS.into_iter().filter(|kind| kinds.contains(kind)).collect()
             }
-            _ => return false,
+            _ => return None,
         };
-        !self.lists.kind_rules.is_apart(filter) && self.lists.kind_rules.set_apart(&suspects)
+        self.kinds_apart(&suspects)
+    }
+
+    fn kinds_apart(&self, kinds: &[Kind]) -> Option<NextStep> {
+        let mut rules = self.lists.kind_rules;
+        rules.set_apart(kinds);
+        (rules != self.lists.kind_rules).then(|| NextStep::SetKindsApart(kinds.to_vec()))
     }
 
     /// Whether a piece has only private kinds because a longer list was cut.
     fn is_private_rest(&self, filters: &[Filter], piece: &Filter) -> bool {
         let longer = filters.iter().filter(|filter| filter.kinds != piece.kinds);
         !self.lists.kind_rules.is_apart(piece)
-            && piece.kinds.iter().flatten().all(|kind| PRIVATE_KINDS.contains(kind))
+            && are_private(piece.kinds.as_deref().unwrap_or_default())
             && longer
                 .flat_map(|filter| self.lists.split(filter))
                 .any(|cut| cut.kinds == piece.kinds)
     }
 
-    fn try_all_kinds(&mut self, refused: &Refused) -> bool {
-        let is_untried = self.kindless_refusal.is_none();
-        if is_untried {
-            self.note_kindless_refusal(refused.clone());
-        }
-        is_untried
+    fn all_kinds(&self) -> Option<NextStep> {
+        self.kindless_refusal.is_none().then_some(NextStep::NameAllKinds)
     }
 
-    /// Goes back to filters without kinds if their refusal is repeated, since kinds only multiply it.
-    fn give_up_kinds(&mut self, is_repeated: impl Fn(&Refused) -> bool) -> bool {
-        self.kindless_refusal().is_some_and(is_repeated)
-            && std::mem::take(&mut self.lists.kind_rules.needs_kinds)
+    fn no_kinds(&self, is_repeated: impl Fn(&Refused) -> bool) -> Option<NextStep> {
+        let is_in_vain = self.kindless_refusal().is_some_and(is_repeated);
+        (is_in_vain && self.lists.kind_rules.needs_kinds).then_some(NextStep::OmitKinds)
+    }
+
+    fn shorter_list(
+        &self,
+        filters: &[Filter],
+        piece: &Filter,
+        refused: &Refused,
+    ) -> Option<NextStep> {
+        let list = List::to_blame(piece, &refused.text)?;
+        // A relay that refuses a filter with kinds as it has refused one without does not object to their number.
+        if list == List::Kinds && self.kindless_refusal() == Some(refused) {
+            return None;
+        }
+        let size = list.shorter_len(piece);
+        let mut lists = self.lists;
+        lists.limit(list, size);
+        let pieces =
+            filters.iter().map(|filter| lists.count(filter)).fold(0, usize::saturating_add);
+        (pieces <= PIECES_MAX && lists != self.lists).then_some(NextStep::ShortenList(list, size))
     }
 
     /// Gives all kinds to filters that have none.
@@ -104,17 +284,31 @@ impl Knowledge {
     pub fn kindless_refusal(&self) -> Option<&Refused> {
         self.kindless_refusal.as_ref()
     }
+}
 
-    fn shorten(&mut self, filters: &[Filter], piece: &Filter, refused: &Refused) -> bool {
-        let Some(list) = List::to_blame(piece, &refused.text) else { return false };
-        // A relay that refuses a filter with kinds as it has refused one without does not object to their number.
-        if list == List::Kinds && self.kindless_refusal() == Some(refused) {
-            return false;
-        }
-        let mut lists = self.lists;
-        lists.shorten(list, piece);
-        let pieces =
-            filters.iter().map(|filter| lists.count(filter)).fold(0, usize::saturating_add);
-        pieces <= PIECES_MAX && std::mem::replace(&mut self.lists, lists) != lists
+/// Parts of [`Knowledge::take_next_step`]. Each returns true if the [`lists`](Self::lists) have changed.
+impl Knowledge {
+    /// Takes the next step for a query without trials.
+    pub fn narrow(&mut self, filters: &[Filter], piece: &Filter, refused: &Refused) -> bool {
+        self.take_next_step(RejectedRequest::query(filters, piece), refused) != NextStep::GiveUp
     }
+
+    /// Takes only a [trial](RejectedRequest::allows_trials).
+    pub fn narrow_by_trial(
+        &mut self,
+        filters: &[Filter],
+        piece: &Filter,
+        refused: &Refused,
+    ) -> bool {
+        self.trial(filters, piece, refused).inspect(|step| self.apply(step, refused)).is_some()
+    }
+
+    /// Takes only [`NextStep::SetKindsApart`], for the kinds that the refusal names or else the private ones.
+    pub fn set_kinds_apart(&mut self, filter: &Filter, refused: &Refused) -> bool {
+        self.suspect_kinds(filter, refused).inspect(|step| self.apply(step, refused)).is_some()
+    }
+}
+
+fn are_private(kinds: &[Kind]) -> bool {
+    kinds.iter().all(|kind| PRIVATE_KINDS.contains(kind))
 }

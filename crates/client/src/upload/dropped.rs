@@ -144,7 +144,6 @@ impl Upload {
         self.ephemerals.forget();
         self.trial_notice = None;
         self.repeat_at = None;
-        self.verdict.take_if(|verdict| matches!(verdict, UploadOutcome::Barred(_)));
         if self.is_asking() {
             self.in_flight_max = 1;
         }

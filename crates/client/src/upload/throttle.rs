@@ -19,58 +19,84 @@ pub(super) struct Throttle {
     resume_at: Duration,
     /// As `resume_at`, until the upload has gone on.
     pub paused_until: Option<Duration>,
-    /// The time of the first refusal, and of the first one since the latest answer.
-    limited_at: Duration,
+    /// The time of the first refusal since the latest answer.
     pub stalled_at: Duration,
-    /// Answers that were no rate limit: since the latest pause, and between the first pause and that.
+    /// Answers that were no rate limit, to events that were sent since the latest pause.
     recent_answers: u32,
-    earlier_answers: u32,
-    /// The answers before the first pause.
-    burst: u32,
+    /// `None` until the relay has taken events again after a pause.
+    refills: Option<Refills>,
+}
+
+/// What the relay has taken since its first refill was used up. The burst before that, and the wait for that
+/// refill, say nothing about its rate.
+#[derive(Clone, Copy, Debug)]
+struct Refills {
+    since: Duration,
+    answers: u32,
+    latest_answers: u32,
 }
 
 impl Throttle {
+    pub(super) fn has_met_limit(&self) -> bool {
+        self.step.is_some()
+    }
+
     pub(super) fn in_flight_max(&self) -> usize {
         let allowed = 1 + self.recent_answers / ANSWERS_PER_EVENT_IN_FLIGHT;
         if self.step.is_some() { allowed as usize } else { usize::MAX }
     }
 
-    /// The mean so far, and no less than if the latest pause allowed another burst like the first.
+    /// The mean so far, and no less than if the latest pause ended with a refill like the one before.
     pub(super) fn time_per_event(&self) -> Option<Duration> {
-        let measured = (self.stalled_at - self.limited_at).checked_div(self.earlier_answers);
-        let answers = self.earlier_answers.saturating_add(self.burst).max(1);
-        let least = (self.resume_at - self.limited_at) / answers;
-        self.step.map(|_| least.max(measured.unwrap_or_default()))
+        let Refills { since, answers, latest_answers } = self.refills?;
+        let measured = (self.stalled_at - since).checked_div(answers)?;
+        let least = (self.resume_at - since) / answers.saturating_add(latest_answers);
+        Some(least.max(measured))
     }
 
-    pub(super) fn note_answer(&mut self) {
-        self.recent_answers = self.recent_answers.saturating_add(1);
+    pub(super) fn note_answer(&mut self, sent_at: Duration) {
+        if sent_at >= self.resume_at {
+            self.recent_answers = self.recent_answers.saturating_add(1);
+        }
     }
 
-    /// Begins a pause and returns its length, unless the refused event was sent before the latest one.
-    pub(super) fn pause(&mut self, sent_at: Duration, now: Duration) -> Option<Duration> {
+    /// Begins a pause of at least `named_wait` and returns its length, unless the refused event was sent before
+    /// the latest one.
+    pub(super) fn pause(
+        &mut self,
+        sent_at: Duration,
+        now: Duration,
+        named_wait: Option<Duration>,
+    ) -> Option<Duration> {
         if sent_at < self.resume_at {
             return None;
         }
         let answers = std::mem::take(&mut self.recent_answers);
         let step = match self.step {
             None => {
-                self.burst = answers;
-                self.limited_at = now;
                 self.stalled_at = now;
                 0
             }
             Some(step) if answers == 0 => (step + 1).min(PAUSES_MS.len() - 1),
             Some(step) => {
-                self.stalled_at = now;
-                self.earlier_answers = self.earlier_answers.saturating_add(answers);
+                self.note_refill(answers, now);
                 step.saturating_sub(1)
             }
         };
-        let pause = Duration::from_millis(PAUSES_MS[step]);
+        let pause = Duration::from_millis(PAUSES_MS[step]).max(named_wait.unwrap_or_default());
         self.step = Some(step);
         self.resume_at = now + pause;
         self.paused_until = Some(self.resume_at);
         Some(pause)
+    }
+
+    fn note_refill(&mut self, latest_answers: u32, now: Duration) {
+        self.stalled_at = now;
+        self.refills = Some(match self.refills {
+            None => Refills { since: now, answers: 0, latest_answers },
+            Some(Refills { since, answers, .. }) => {
+                Refills { since, answers: answers.saturating_add(latest_answers), latest_answers }
+            }
+        });
     }
 }
