@@ -105,6 +105,8 @@ pub struct PluginState {
     suspect_for: Option<Duration>,
     pending: VecDeque<Question>,
     waiting: VecDeque<Question>,
+    /// Whether a child has answered since the last failure.
+    has_answered: bool,
     /// Whether the child's last answer was about the probe.
     is_probed: bool,
     fatal_event: Option<EventId>,
@@ -122,6 +124,7 @@ impl PluginState {
             suspect_for: None,
             pending: VecDeque::new(),
             waiting: VecDeque::new(),
+            has_answered: false,
             is_probed: false,
             fatal_event: None,
             effects: VecDeque::new(),
@@ -161,6 +164,11 @@ impl PluginState {
         self.suspect_for.is_some()
     }
 
+    /// Whether questions would be decided without the program, since it is not started again yet.
+    pub fn is_paused(&self, now: Duration) -> bool {
+        matches!(self.child, Child::Down { from } if now < from)
+    }
+
     pub fn answered(&mut self, now: Duration, line: &[u8]) {
         if matches!(self.child, Child::Down { .. }) {
             return;
@@ -175,6 +183,7 @@ impl PluginState {
         let Question { token, asked, .. } = self.pending.remove(at).expect("it was just found");
         self.pause = PAUSE_MIN;
         self.active_at = now;
+        self.has_answered = true;
         self.is_probed = token.is_none();
         if let Some(ruling) = ruling {
             self.suspect_for = None;
@@ -315,7 +324,9 @@ impl PluginState {
         } else {
             PLUGIN_SUSPECT_AFTER_REFUSALS
         });
-        self.child = Child::Down { from: now + self.pause };
+        // A program that skips some events works otherwise, and the next events must not fail for them.
+        let has_skipped = std::mem::take(&mut self.has_answered) && fault == PluginFault::Late;
+        self.child = Child::Down { from: if has_skipped { now } else { now + self.pause } };
         self.pause = (self.pause * 2).min(PAUSE_MAX);
         self.rule_all_without();
     }

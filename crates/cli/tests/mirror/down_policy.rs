@@ -9,7 +9,7 @@ use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::support::{BASE, Mirror, between, finding, ids_at, notes};
 
 /// Notes its questions in the file of its first argument, and sleeps for its second. It rejects the word
-/// `spam`, and ends at a `p` tag without a value.
+/// `spam`, does not answer at the word `skip`, and ends at a `p` tag without a value.
 const PROGRAM: &str = r#"
 while read -r line; do
     printf '%s\n' "$line" >> "$1"
@@ -18,6 +18,7 @@ while read -r line; do
     id=${id%%'"'*}
     case $line in
         *'["p"]'*) exit 1 ;;
+        *skip*) ;;
         *spam*) printf '{"id":"%s","action":"reject","msg":"no\\nspam"}\n' $id ;;
         *) printf '{"id":"%s","action":"accept"}\n' $id ;;
     esac
@@ -178,6 +179,22 @@ fn event_at_which_the_program_ends_costs_other_clients_nothing() {
         sender.expect(json!(["OK", fatal()["id"], false, reason]));
     }
     site.relay("status --db db");
+}
+
+#[test]
+fn events_that_a_program_leaves_unanswered_cost_no_others_and_are_blamed_on_it() {
+    let sound = notes(1, BASE, 290);
+    let skipped = (0..10).map(|at| Factory::new(2).note(0, BASE + 29 * at, "skip"));
+    let upstream = holding(&sound.iter().cloned().chain(skipped).collect::<Vec<_>>());
+    let own = "down_plugin = 'sh policy.sh of-mirror'\ntimeout_s = 2";
+    let shared = format!("{OF_RELAY}policy.plugin_answer_ms_max = 1000\n");
+    for config in [table("m", &upstream, own), shared + &table("m", &upstream, "")] {
+        let site = site(&config);
+        let ran = site.0.run("--json --db db --config a.toml --once");
+        assert_eq!(site.ids(), ids_of(&sound), "{config}");
+        let failure = finding(&ran.json(), "local_failure").expect("a failure").to_string();
+        assert!(failure.contains("the policy gave no answer"), "{failure}");
+    }
 }
 
 #[test]

@@ -94,6 +94,10 @@ impl Asker {
     }
 
     fn answer(&mut self, Request { events, url, reply }: Request, first_token: u64) {
+        // No client waits here, so these events need not fail for earlier ones.
+        while self.program.is_paused() && !reply.is_closed() {
+            self.program.wait(&never::<()>());
+        }
         for (token, event) in (first_token..).zip(&events) {
             let mut line = Vec::new();
             push_stream_question(&mut line, event, clock::now(), &url);

@@ -88,6 +88,10 @@ impl Program {
         std::mem::take(&mut self.rulings)
     }
 
+    pub(super) fn is_paused(&self) -> bool {
+        self.state.is_paused(self.start.elapsed())
+    }
+
     pub(super) fn is_failing(&self) -> bool {
         self.state.is_failing()
     }
