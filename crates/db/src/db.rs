@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 use bip340_batch::Verifier;
 use parking_lot::Mutex;
@@ -25,11 +26,13 @@ use crate::writer::Writer;
 /// A database of events in one directory. Cheap to clone, and usable from any thread.
 ///
 /// It closes when the last clone, [`Consumer`](crate::Consumer), `SyncHandle` and `CollectHandle` are
-/// dropped. Methods take one filter or a list of them.
+/// dropped, or by [`Self::close`]. Methods take one filter or a list of them.
 #[derive(Clone)]
 pub struct Db {
     pub(crate) shared: Arc<Shared>,
     writer: Arc<WriterGuard>,
+    /// Disconnects when the writer and the shared state are gone, and with them all files.
+    released: crossbeam_channel::Receiver<()>,
 }
 
 /// Stops the writer when it is dropped.
@@ -67,6 +70,7 @@ impl Db {
         rewind_cursors(store.dir(), ceiling)?;
         let (inbox, messages) = mpsc::channel();
         let committed = watch::Sender::new(ceiling);
+        let (in_use, released) = crossbeam_channel::bounded(0);
         let shared = Arc::new(Shared {
             store,
             options,
@@ -80,11 +84,31 @@ impl Db {
             downloads: crate::downloads::Downloads::default(),
             verifier: Verifier::new(VERIFIER_KEYS_MAX),
             inbox: inbox.clone(),
+            _in_use: in_use.clone(),
         });
         let writer = Writer { shared: Arc::clone(&shared), admitter, committer, committed };
         let thread = thread::Builder::new().name("zeolite-writer".into());
-        let thread = Some(thread.spawn(move || writer.run(&messages)).map_err(Error::Thread)?);
-        Ok(Self { shared, writer: Arc::new(WriterGuard { inbox, thread }) })
+        let run = move || {
+            writer.run(&messages);
+            drop(in_use);
+        };
+        let thread = Some(thread.spawn(run).map_err(Error::Thread)?);
+        Ok(Self { shared, writer: Arc::new(WriterGuard { inbox, thread }), released })
+    }
+
+    /// Closes the database for all its handles, and blocks until its directory can be opened again or deleted.
+    ///
+    /// Earlier writes are completed. Later ones fail with [`Error::Closed`], and feeds and syncs end. Clones and
+    /// other handles keep the files open until they are dropped, so this fails with [`Error::StillOpen`] if one
+    /// is left after `timeout`.
+    pub fn close(self, timeout: Duration) -> Result<(), Error> {
+        let released = self.released.clone();
+        let _has_ended = self.shared.inbox.send(WriterIn::Close);
+        drop(self);
+        match released.recv_timeout(timeout) {
+            Err(crossbeam_channel::RecvTimeoutError::Disconnected) => Ok(()),
+            _ => Err(Error::StillOpen),
+        }
     }
 
     /// Verifies an [`Event`] or its JSON, and stores it. Blocks until it is durable and all feeds

@@ -39,6 +39,10 @@ pub enum Error {
     /// The options of a collection are unusable, or it has ended without having read everything.
     #[error("cannot collect: {0}")]
     Collect(String),
+    #[error(
+        "the database is closed, but its files are still open: drop all its clones and handles"
+    )]
+    StillOpen,
 }
 
 impl Error {

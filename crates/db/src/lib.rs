@@ -14,7 +14,8 @@
 //! | feature | adds |
 //! |---|---|
 //! | `sync`, on by default | `Db::sync` and `Db::collect`. Without it the crate builds no HTTP or TLS |
-//! | `nostr-sdk` | the trait `NostrDatabase` for [`Db`] |
+//! | `nostr-sdk` | the trait `NostrDatabase` of nostr-sdk 0.44 for [`Db`] |
+//! | `nostr-sdk-0-45` | the same for nostr-sdk 0.45 |
 //!
 //! # A feed
 //!
@@ -87,7 +88,7 @@ mod error;
 mod feed;
 mod inbox;
 mod limits;
-#[cfg(feature = "nostr-sdk")]
+#[cfg(any(feature = "nostr-sdk", feature = "nostr-sdk-0-45"))]
 mod nostr_sdk;
 mod observer;
 mod options;
@@ -95,6 +96,8 @@ mod shared;
 mod subscriptions;
 #[cfg(feature = "sync")]
 mod sync;
+#[cfg(feature = "sync")]
+mod synced_rows;
 mod writer;
 
 #[cfg(feature = "sync")]
@@ -112,7 +115,8 @@ pub use sync::SyncHandle;
 pub use zeolite_live::{Change, Diff, Edit};
 #[cfg(feature = "sync")]
 pub use zeolite_mirror::{
-    Cause, Collection, Counts, Finding, Inboxes, Phase, Progress, UpstreamReport, UpstreamState,
+    Cause, Collection, Counts, Finding, Inboxes, PersonReport, PersonState, Phase, Progress,
+    RestoreReport, UpstreamReport, UpstreamState,
 };
 pub use zeolite_proto::{
     Address, Event, EventError, EventId, EventParser, EventRef, Filter, FilterError, HexError,

@@ -39,3 +39,11 @@ pub(crate) const SYNC_REFUSALS_MAX: usize = 20;
 /// The silence after which a sync's first request is sent again. nostream drops one that follows the handshake.
 #[cfg(feature = "sync")]
 pub(crate) const SYNC_REPEAT_AFTER: Duration = Duration::from_secs(3);
+
+/// The newest matches of a sync's filter without a limit that eviction spares.
+#[cfg(feature = "sync")]
+pub(crate) const SYNC_ROWS_UNLIMITED: u64 = 1000;
+
+/// How often a live sync with a limit looks whether its rows have become too few.
+#[cfg(feature = "sync")]
+pub(crate) const SYNC_REFILL_PERIOD: Duration = Duration::from_secs(1);

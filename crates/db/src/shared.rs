@@ -37,6 +37,8 @@ pub(crate) struct Shared {
     pub(crate) verifier: Verifier,
     /// Needs no bound, since senders wait for their replies.
     pub(crate) inbox: mpsc::Sender<WriterIn>,
+    /// The last field, so that `Db::close` learns of the drop after the store is closed.
+    pub(crate) _in_use: crossbeam_channel::Sender<()>,
 }
 
 impl Shared {

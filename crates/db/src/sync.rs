@@ -1,30 +1,30 @@
 //! Downloads from a relay: a mirror for each filter, with the database as its local side.
 
+mod filter_sync;
 mod local;
 mod newest;
 
 use std::fmt::{self, Display};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
-use zeolite_mirror::{
-    Connector, LocalStore, Mirror, Phase, Progress, RelayAddress, Settings, Target,
-};
-use zeolite_proto::{Filter, Timestamp};
+use zeolite_mirror::{Cause, Connector, Finding, Phase, Progress, RelayAddress, Settings};
+use zeolite_proto::Filter;
 
+use self::filter_sync::FilterSync;
 pub(crate) use self::local::Local;
-use self::newest::{Failure, newest};
 use crate::db::{Db, supported};
 use crate::error::Error;
-use crate::limits::SYNC_RETRY_MAX;
 
 /// A running sync. It ends when this is dropped.
 #[must_use = "a sync ends when its handle is dropped"]
 pub struct SyncHandle {
     url: RelayAddress,
     progress: Vec<watch::Receiver<Progress>>,
+    /// Eviction spares their rows for as long as this lives.
+    _filters: Arc<[Filter]>,
     _stop: DropGuard,
     _db: Db,
 }
@@ -38,22 +38,40 @@ impl SyncHandle {
 
     /// Whether the relay's stored events are here, and new ones are being followed.
     pub fn is_live(&self) -> bool {
-        self.progress.iter().all(|progress| progress.borrow().phase == Phase::Live)
+        self.progress.iter().all(|progress| {
+            let progress = progress.borrow();
+            let is_followed = !has(&progress, Cause::NotLive);
+            progress.phase == Phase::Live && is_followed && failure(&progress).is_none()
+        })
     }
 
     /// Waits until the relay's stored events are here, for each filter. While the relay is unreachable
-    /// the sync keeps trying, so give this a timeout. Fails if the sync has ended for good.
-    /// [`Self::progress`] tells what the relay has not let be copied.
+    /// the sync keeps trying, so give this a timeout.
+    ///
+    /// Fails if the relay rejects a filter or does not let it be read to the end, and if the sync has ended for
+    /// good. [`Self::progress`] tells the lesser gaps, such as single kinds that the relay refuses.
     pub async fn wait_until_live(&self) -> Result<(), Error> {
         for mut progress in self.progress.clone() {
-            let has_ended = progress.wait_for(|now| now.phase == Phase::Live).await.is_err();
-            if has_ended {
-                let reason = progress.borrow().trouble.clone().ok_or(Error::Closed)?;
-                return Err(Error::Sync { url: self.url.to_string(), reason });
-            }
+            let live = progress.wait_for(|now| now.phase == Phase::Live).await;
+            let reason = match live.map(|now| failure(&now).map(|it| it.what.clone())) {
+                Ok(None) => continue,
+                Ok(Some(what)) => what,
+                Err(_) => progress.borrow().trouble.clone().ok_or(Error::Closed)?,
+            };
+            return Err(Error::Sync { url: self.url.to_string(), reason });
         }
         Ok(())
     }
+}
+
+fn has(progress: &Progress, cause: Cause) -> bool {
+    progress.findings.iter().any(|finding| finding.cause == cause)
+}
+
+/// A sync never logs in, so kinds that need a login count like other refused kinds.
+fn failure(progress: &Progress) -> Option<&Finding> {
+    let is_of_kinds = |it: &Finding| it.cause == Cause::Login && has(progress, Cause::RefusedKinds);
+    progress.findings.iter().find(|finding| finding.is_failure && !is_of_kinds(finding))
 }
 
 impl fmt::Debug for SyncHandle {
@@ -70,9 +88,12 @@ impl Db {
     /// subscriptions allows: nine filters at a relay that allows 20. An event that several relays offer by
     /// NIP-77 is downloaded from one.
     ///
-    /// A filter with a `limit` gets the relay's newest matches up to it, and no older ones. Its sync ends
-    /// if the relay refuses every part of it for good. A filter with `authors` also gets their deletions and
-    /// requests to vanish.
+    /// A filter with a `limit` gets the relay's newest matches up to it, and older ones only when deletions
+    /// leave too few. Its sync ends if the relay refuses every part of it for good. A filter with `authors` also
+    /// gets their deletions and requests to vanish.
+    ///
+    /// [`Options::bytes_max`](crate::Options::bytes_max) does not evict the newest matches of a running sync: those
+    /// within its `limit`, or else 1,000. All syncs together may fill half of the bound with them.
     pub fn sync(&self, url: &str, filters: impl AsRef<[Filter]>) -> Result<SyncHandle, Error> {
         let failed = |why: &dyn Display| Error::Sync { url: url.into(), reason: why.to_string() };
         let url = RelayAddress::parse(url).map_err(|error| failed(&error))?;
@@ -89,57 +110,16 @@ impl Db {
                 return seen;
             }
             let settings = Settings { filter: filter.clone(), ..settings.clone() };
-            let (upstream, target) = (upstream.clone(), Target::Store(local.clone()));
-            let mirror = Mirror { upstream, target, settings, signer: None, progress };
-            runtime.spawn(local.clone().run(mirror, stop.clone()));
+            let sync =
+                FilterSync { local: local.clone(), upstream: upstream.clone(), settings, progress };
+            let stop = stop.clone();
+            runtime.spawn(async move { sync.run(&stop).await });
             seen
         };
-        let progress = supported(&filters)?.iter().map(start).collect();
-        Ok(SyncHandle { url, progress, _stop: stop.drop_guard(), _db: self.clone() })
-    }
-}
-
-impl Local {
-    async fn run(self, mut mirror: Mirror<Self>, stop: CancellationToken) {
-        let Some(since) = stop.run_until_cancelled(self.since(&mirror)).await else { return };
-        let since = match since {
-            Ok(since) => since,
-            Err(refusal) => {
-                return mirror.progress.send_modify(|progress| {
-                    progress.phase = Phase::Finished;
-                    progress.trouble = Some(refusal);
-                });
-            }
-        };
-        mirror.settings.filter.since = since.max(mirror.settings.filter.since);
-        let progress = mirror.progress.clone();
-        let end = mirror.run_in(self.pool().clone(), stop).await.end;
-        progress.send_modify(|progress| progress.trouble = Some(end.to_string()));
-    }
-
-    /// Turns the filter's limit into a time, since a mirror copies all matches. Tries until the relay
-    /// answers, or refuses for good. `None` if all matches are wanted.
-    async fn since(&self, mirror: &Mirror<Self>) -> Result<Option<Timestamp>, String> {
-        let Some(limit) = mirror.settings.filter.limit else { return Ok(None) };
-        let mut pause = Duration::from_secs(1);
-        let events = loop {
-            let patience = Duration::from_secs(mirror.settings.timeout_s);
-            let connection = self.pool().connection(mirror.upstream.clone());
-            match newest(connection, &mirror.settings.filter, patience).await {
-                Ok(events) => break events,
-                Err(Failure::Refused(text)) => return Err(text),
-                Err(Failure::Temporary(trouble)) => {
-                    mirror.progress.send_modify(|progress| progress.trouble = Some(trouble))
-                }
-            }
-            sleep(pause).await;
-            pause = SYNC_RETRY_MAX.min(2 * pause);
-        };
-        let oldest = events.last().map(|event| event.created_at().min(self.0.now()));
-        // The mirror gets events again that could not be written.
-        self.submit(events).await.await;
-        // Fewer events than the limit may mean that the relay has a lower one, so only an empty answer
-        // proves that there is no long history.
-        Ok(oldest.or((limit == 0).then(|| self.0.now())))
+        let filters: Arc<[Filter]> = supported(&filters)?.into();
+        self.shared.downloads.synced.lock().push(Arc::downgrade(&filters));
+        let progress = filters.iter().map(start).collect();
+        let (_stop, _db) = (stop.drop_guard(), self.clone());
+        Ok(SyncHandle { url, progress, _filters: filters, _stop, _db })
     }
 }

@@ -198,6 +198,12 @@ impl WriteObserver for Publisher {
         let before = newest.saturating_add(1).min(self.shared.now());
         self.shared.evicted_before.fetch_max(before.0, Ordering::Relaxed);
     }
+
+    #[cfg(feature = "sync")]
+    fn spared(&mut self) -> Vec<Seq> {
+        let all = crate::synced_rows::of_all_syncs(&self.shared);
+        all.into_iter().flat_map(|(_, rows)| rows.seqs).collect()
+    }
 }
 
 /// Also runs after a panic, so that no reader waits for ever.

@@ -71,6 +71,11 @@ pub trait WriteObserver: Send {
 
     /// Events up to this `created_at` are about to be evicted for the size bound.
     fn evicting(&mut self, _newest: Timestamp) {}
+
+    /// The events that the next eviction must spare. They count toward the size bound.
+    fn spared(&mut self) -> Vec<Seq> {
+        Vec::new()
+    }
 }
 
 impl Writer {
@@ -151,7 +156,9 @@ impl Writer {
     fn evict(&mut self) -> Result<(), WriterError> {
         let Some(bytes_max) = self.bytes_max else { return Ok(()) };
         let stored_bytes = self.committing.committer.stored_bytes();
-        let Some(evicted) = eviction::select(&self.store, stored_bytes, bytes_max)? else {
+        let observer = self.committing.observer.as_mut();
+        let spared = || observer.map(|observer| observer.spared()).unwrap_or_default();
+        let Some(evicted) = eviction::select(&self.store, stored_bytes, bytes_max, spared)? else {
             return Ok(());
         };
         if let Some(observer) = &mut self.committing.observer {

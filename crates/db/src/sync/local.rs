@@ -1,5 +1,6 @@
 //! The database as the local side of mirrors.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -12,6 +13,7 @@ use zeolite_proto::{Event, EventId, Filter, Outcome, Reason};
 use crate::error::Error;
 use crate::inbox::{Checked, WriterIn, send};
 use crate::shared::Shared;
+use crate::synced_rows::{self, Rows};
 
 #[derive(Clone)]
 pub(crate) struct Local(pub(super) Arc<Shared>);
@@ -41,20 +43,29 @@ impl Local {
     /// sockets and timers for seconds. `None` if the runtime is shutting down.
     async fn verify(&self, events: Vec<Event>) -> Option<Vec<Checked>> {
         let _permit = self.0.downloads.verifiers.acquire().await.ok()?;
-        let events = events.into_iter().map(|event| self.check_age(event)).collect();
-        let shared = Arc::clone(&self.0);
-        spawn_blocking(move || shared.verify(events)).await.ok()
+        let local = self.clone();
+        spawn_blocking(move || local.0.verify(local.check_ages(events))).await.ok()
     }
 
     /// Refuses what the size bound would evict again: the mirror would fetch it for ever.
-    fn check_age(&self, event: Event) -> Result<Event, Outcome> {
+    fn check_ages(&self, events: Vec<Event>) -> Vec<Result<Event, Outcome>> {
         let Shared { options, evicted_before, .. } = &*self.0;
-        let is_old = event.created_at().0 < evicted_before.load(Ordering::Relaxed)
-            && !options.keep.iter().any(|filter| filter.matches(event.view()));
-        if is_old {
-            return Err(Outcome::Blocked(Reason::blocked("older than the database keeps")));
-        }
-        Ok(event)
+        let evicted_before = evicted_before.load(Ordering::Relaxed);
+        let synced = LazyCell::new(|| synced_rows::of_all_syncs(&self.0));
+        let is_spared = |event: &Event| {
+            let is_row = |(filter, rows): &(Filter, Rows)| {
+                filter.matches(event.view()) && rows.would_have(event.created_at())
+            };
+            options.keep.iter().any(|filter| filter.matches(event.view()))
+                || synced.iter().any(is_row)
+        };
+        let check = |event: Event| {
+            if event.created_at().0 < evicted_before && !is_spared(&event) {
+                return Err(Outcome::Blocked(Reason::blocked("older than the database keeps")));
+            }
+            Ok(event)
+        };
+        events.into_iter().map(check).collect()
     }
 }
 

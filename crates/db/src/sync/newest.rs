@@ -6,9 +6,11 @@ use std::slice;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
-use zeolite_client::{Action, Asker, Client, Ending, Refusal, Refused, Reply};
+use zeolite_client::{
+    Action, Asker, Client, Ending, NextStep, Refusal, Refused, RejectedRequest, Reply,
+};
 use zeolite_mirror::{Connection, Input};
-use zeolite_proto::{Event, Filter, FromRelay};
+use zeolite_proto::{Event, Filter, FromRelay, Timestamp};
 
 use crate::limits::{SYNC_REFUSALS_MAX, SYNC_REPEAT_AFTER};
 
@@ -46,7 +48,8 @@ pub(super) async fn newest(
         }
     }
     let start = Instant::now();
-    let mut query = Query { connection, client, start, filter, limit, events: Vec::new() };
+    let mut query =
+        Query { connection, client, start, filter, limit, events: Vec::new(), page: Vec::new() };
     query.ask_for_pieces().await?;
     query.connection.close().await;
     Ok(query.events)
@@ -60,6 +63,8 @@ struct Query<'a> {
     filter: &'a Filter,
     limit: usize,
     events: Vec<Event>,
+    /// The times of the events in the latest answer.
+    page: Vec<Timestamp>,
 }
 
 impl Query<'_> {
@@ -76,7 +81,7 @@ impl Query<'_> {
         {
             // Older events cannot be among the newest any more.
             piece.since = piece.since.max(self.events.get(self.limit - 1).map(Event::created_at));
-            match self.ask(&piece).await? {
+            match self.ask_for_pages(piece.clone()).await? {
                 None => is_served = true,
                 Some(refused) if refused.kind.may_pass() && refused.kind != Refusal::Unclear => {
                     return Err(refused.into());
@@ -92,10 +97,33 @@ impl Query<'_> {
     }
 
     fn narrow(&mut self, piece: &Filter, refused: &Refused, is_served: bool) -> bool {
-        let filters = slice::from_ref(self.filter);
-        let known = self.client.known_mut();
-        known.narrow(filters, piece, refused)
-            || (!is_served && known.narrow_by_trial(filters, piece, refused))
+        let request = RejectedRequest::query(slice::from_ref(self.filter), piece);
+        let step =
+            self.client.known_mut().take_next_step(request.allows_trials(!is_served), refused);
+        step != NextStep::GiveUp
+    }
+
+    /// Asks for older pages while the relay's own cap may have cut the answer. Returns the refusal of the first.
+    async fn ask_for_pages(&mut self, mut piece: Filter) -> Result<Option<Refused>, Failure> {
+        let mut earlier_events = self.events.len();
+        let mut refusal = self.ask(&piece).await?;
+        if refusal.is_some() {
+            return Ok(refusal);
+        }
+        while refusal.is_none()
+            && self.events.len() < self.limit
+            && self.page.len() >= self.client.known().largest_answer()
+            && let Some(&oldest) = self.page.iter().min()
+            && oldest.0 > 0
+            && piece.until.is_none_or(|until| oldest <= until)
+        {
+            // A second that fills a page is passed over. The mirror reads it.
+            let has_new = self.events.len() > earlier_events;
+            piece.until = Some(if has_new { oldest } else { oldest.saturating_sub(1) });
+            earlier_events = self.events.len();
+            refusal = self.ask(&piece).await?;
+        }
+        Ok(None)
     }
 
     /// Asks for as long as the client advises. Returns the refusal, if the piece is not served.
@@ -123,8 +151,8 @@ impl Query<'_> {
         let late_at = self.client.now() + self.client.timeout();
         let mut repeat_at =
             (self.client.now() < SYNC_REPEAT_AFTER).then(|| self.client.now() + SYNC_REPEAT_AFTER);
-        let earlier_events = self.events.len();
-        while self.events.len() - earlier_events < self.limit {
+        self.page.clear();
+        while self.page.len() < self.limit {
             let deadlines = [repeat_at, self.client.complaint_deadline()];
             let deadline = deadlines.into_iter().flatten().fold(late_at, Duration::min);
             if let Some(reply) = self.exchange(deadline).await? {
@@ -169,6 +197,7 @@ impl Query<'_> {
             FromRelay::Notice { text } => self.client.take_notice(&text, false),
             FromRelay::Event { sub, event } if self.filter.matches(event.view()) => {
                 self.client.take_event(&sub, &event)?;
+                self.page.push(event.created_at());
                 self.events.push(event);
             }
             _ => {}

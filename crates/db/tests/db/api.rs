@@ -1,15 +1,17 @@
 //! What an application can write with `zeolite_db` as its only import.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use zeolite_db::{
     Consumer, ConsumerStream, Damage, Db, Durability, Error, Event, EventError, Feed, Filter,
     FilterError, HexError, LmdbError, Observer, ObserverStream, OpenError, Options, Outcome,
     Prefix, RandomError, ReadError, Reason, RecordError, Timestamp,
 };
-use zeolite_testkit::Factory;
+use zeolite_testkit::{Factory, PATIENCE};
 
 use crate::{notes, open, open_with, times};
 
@@ -85,6 +87,35 @@ fn json_is_inserted_from_any_kind_of_text() {
     db.insert_all(&json[5..6]).unwrap();
     db.insert_all(json[6].lines()).unwrap();
     assert_eq!(times(&db.query(Filter::new()).unwrap()), [6, 5, 4, 3, 2, 1, 0]);
+}
+
+#[test]
+fn events_are_serialized_and_hashed() {
+    let json = Factory::new(1).draft(0).tag(&["p", &"ab".repeat(32)]).content("\"é\n").build();
+    let event = Event::from_json(&json.to_string()).unwrap();
+    assert_eq!(serde_json::to_value(&event).unwrap(), json);
+    let other = Event::from_json(&notes(0..1)[0].to_string()).unwrap();
+    #[allow(clippy::mutable_key_type, reason = "an event only caches its JSON")]
+    let distinct = HashSet::from([event.clone(), event, other]);
+    assert_eq!(distinct.len(), 2);
+}
+
+#[test]
+fn close_waits_until_the_directory_can_be_opened_again() {
+    let (dir, db) = open();
+    let (clone, note) = (db.clone(), notes(0..1)[0].to_string());
+    let closed = db.close(Duration::from_millis(10));
+    assert!(matches!(closed, Err(Error::StillOpen)), "{closed:?}");
+    assert!(matches!(clone.insert(&note), Err(Error::Closed)));
+
+    let held = clone.clone();
+    let holder = std::thread::spawn(move || {
+        std::thread::sleep(Duration::from_millis(50));
+        drop(held);
+    });
+    clone.close(PATIENCE).unwrap();
+    assert_eq!(Db::open(&dir).unwrap().insert(&note).unwrap(), Outcome::Stored);
+    holder.join().unwrap();
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod collect;
 mod consumers;
 mod feeds;
 mod nostr_sdk;
+mod nostr_sdk_0_45;
 mod package;
 #[cfg(feature = "sync")]
 mod refusals;

@@ -1,5 +1,7 @@
 //! Selects the events that go when a store exceeds its size bound.
 
+use std::collections::HashSet;
+
 use zeolite_proto::{Seq, Timestamp};
 
 use crate::Store;
@@ -22,6 +24,7 @@ pub(super) fn select(
     store: &Store,
     stored_bytes: u64,
     bytes_max: u64,
+    spared: impl FnOnce() -> Vec<Seq>,
 ) -> Result<Option<Evicted>, ReadError> {
     if stored_bytes <= bytes_max {
         return Ok(None);
@@ -33,10 +36,11 @@ pub(super) fn select(
         return Ok(None);
     }
     let bytes_wanted = bytes_max - bytes_max / EVICTED_FRACTION;
+    let spared: HashSet<Seq> = spared().into_iter().collect();
     let mut seqs = Vec::new();
     let mut newest = None;
     OldestFirst::new(store, Timestamp(0)).slice(SliceBudget::UNLIMITED, &mut |seq, event| {
-        if !exempt.is_some_and(|exempt| (exempt.contains)(event)) {
+        if !spared.contains(&seq) && !exempt.is_some_and(|exempt| (exempt.contains)(event)) {
             seqs.push(seq);
             newest = Some(event.created_at());
             bytes = bytes.saturating_sub(event_bytes(event));

@@ -1,0 +1,67 @@
+//! The rows of running syncs: the newest stored matches of each filter, which a feed of it shows.
+//!
+//! Eviction takes the oldest events first, so it would empty the page of anyone who has not posted for a
+//! while. It spares these rows instead. Together they may fill half of the size bound.
+
+use std::slice;
+use std::sync::{Arc, Weak};
+
+use zeolite_proto::{Filter, Seq, Timestamp};
+use zeolite_store::event_bytes;
+
+use crate::limits::SYNC_ROWS_UNLIMITED;
+use crate::shared::Shared;
+
+#[derive(Default)]
+pub(crate) struct Rows {
+    pub(crate) seqs: Vec<Seq>,
+    oldest: Timestamp,
+    /// They have reached the filter's limit.
+    has_limit: bool,
+    /// They have used up their share of the size bound, or reached the number for a filter without a limit.
+    pub(crate) is_cut: bool,
+}
+
+impl Rows {
+    /// Rows that cannot be read count as missing. The sync's own reads report the error.
+    pub(crate) fn of(shared: &Shared, filter: &Filter) -> Self {
+        let filters: usize = running(shared).iter().map(|filters| filters.len()).sum();
+        let bytes_max = shared.options.bytes_max.unwrap_or(u64::MAX) / 2 / filters.max(1) as u64;
+        let limit = filter.limit.unwrap_or(SYNC_ROWS_UNLIMITED);
+        let (mut rows, mut bytes) = (Self::default(), 0);
+        _ = shared.scan(slice::from_ref(&filter.clone().limit(limit)), |seq, event| {
+            bytes += event_bytes(event);
+            if bytes <= bytes_max {
+                rows.seqs.push(seq);
+                rows.oldest = event.created_at();
+            }
+            bytes <= bytes_max
+        });
+        let are_all = rows.seqs.len() as u64 == limit;
+        rows.has_limit = are_all && filter.limit.is_some();
+        rows.is_cut = bytes > bytes_max || (are_all && filter.limit.is_none());
+        rows
+    }
+
+    /// Whether there is room for more.
+    pub(crate) fn are_few(&self) -> bool {
+        !self.has_limit && !self.is_cut
+    }
+
+    /// Whether a match of this date would be one of them.
+    pub(crate) fn would_have(&self, created_at: Timestamp) -> bool {
+        self.are_few() || (!self.seqs.is_empty() && created_at >= self.oldest)
+    }
+}
+
+pub(crate) fn of_all_syncs(shared: &Shared) -> Vec<(Filter, Rows)> {
+    let running = running(shared);
+    let filters = running.iter().flat_map(|filters| filters.iter());
+    filters.map(|filter| (filter.clone(), Rows::of(shared, filter))).collect()
+}
+
+fn running(shared: &Shared) -> Vec<Arc<[Filter]>> {
+    let mut synced = shared.downloads.synced.lock();
+    synced.retain(|filters| filters.strong_count() > 0);
+    synced.iter().filter_map(Weak::upgrade).collect()
+}
