@@ -381,6 +381,7 @@ impl Machine {
         self.peer.connect(wall, limits);
         self.refused_login = None;
         self.transfers.counts.connections += 1;
+        self.transfers.ledger.note_connection();
         let is_bounded = self.settings.is_bounded();
         if !is_bounded || !self.catch_up.is_running() {
             self.schedule.note_gap();
@@ -432,7 +433,14 @@ impl Machine {
         for (id, outcome) in outcomes {
             let outcome = match outcome {
                 // A policy program that does not answer has said nothing about the event.
-                Outcome::Blocked(reason) if reason.prefix == Prefix::Error => &Outcome::Failed,
+                Outcome::Blocked(reason) if reason.prefix == Prefix::Error => {
+                    self.transfers.local_failure_reason = Some(reason.text.to_string());
+                    &Outcome::Failed
+                }
+                Outcome::Full | Outcome::Failed => {
+                    self.transfers.local_failure_reason = None;
+                    outcome
+                }
                 outcome => outcome,
             };
             let Some(entry) = self.transfers.note_ingested(id, outcome) else { continue };
@@ -466,7 +474,7 @@ impl Machine {
         }
         if self.failed >= FAILED_MAX && self.catch_up.is_running() {
             self.failed = 0;
-            self.evidence.add(Observation::LocalFailed("it takes no events".to_owned()));
+            self.evidence.add(self.transfers.local_failure("it takes no events"));
             let (catch_up, mut work) = self.work();
             catch_up.cancel(&mut work);
             self.caught_up();

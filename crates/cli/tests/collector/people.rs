@@ -79,6 +79,18 @@ impl People {
         client
     }
 
+    /// Publishes a protected note (NIP-70), for which the relay asks for a login.
+    pub(crate) fn publish_protected(&mut self, author: usize, url: &str) -> Value {
+        let note = self.event(author, 1, json!([["-"]]));
+        let mut client = WsClient::connect(url);
+        client.send(&json!(["EVENT", note]));
+        let answers = [client.recv(), client.recv()];
+        let challenge = answers.iter().find(|answer| answer[0] == "AUTH").expect("a challenge");
+        client.login(&mut self.factory, author, challenge[1].as_str().expect("text"));
+        client.publish(&note);
+        note
+    }
+
     /// The flags that collect Alice, with the lists of this relay.
     pub(crate) fn alice_from(&mut self, index: &str) -> String {
         format!("--people {} --from {index} --allow-private", self.key(ALICE))

@@ -78,3 +78,29 @@ fn person_is_unread_if_each_kind_of_the_filter_is_refused() {
     let flags = format!("{} {NOTES}", people.alice_from(&index.url));
     Collector::new().fail(&flags, "person_unread");
 }
+
+#[test]
+fn own_mentions_are_asked_for_with_kinds() {
+    let mut people = People::new();
+    let home = Upstream::with(Fault::NeedsKindsForMentions, "");
+    let mentions = [1, 3, 7, 9735].map(|kind| people.addressed_to(ALICE, kind));
+    home.hold(mentions.iter().chain([&people.relay_list(ALICE, &[&home])]));
+    let collector = Collector::new();
+    collector.collect(&people.alice_from(&home.url));
+    assert_eq!(collector.has(mentions.each_ref()), [true; 4]);
+}
+
+#[test]
+fn one_persons_notes_cost_at_most_twenty_filters() {
+    for has_list in [true, false] {
+        let mut people = People::new();
+        let home = Upstream::without_negentropy();
+        let notes = people.notes(ALICE, 20);
+        home.hold(notes.iter().chain(has_list.then(|| people.relay_list(ALICE, &[&home])).iter()));
+        let collector = Collector::new();
+        collector.collect(&people.alice_from(&home.url));
+        collector.await_events(&notes);
+        let seen = home.seen();
+        assert!(seen.filters <= 20, "{} filters: {}", seen.filters, seen.requests);
+    }
+}

@@ -29,12 +29,19 @@ pub(crate) enum Fault {
     NeedsKinds,
     /// A filter for mentions is refused, and one for authors is served.
     RefusesTags,
+    RefusesAll,
     /// A filter that names kind 5 first is refused.
     RefusesDeletions,
     /// A filter with kind 4 needs a login, in the words of `@nostr-relay/core`.
     RefusesMessages,
     /// A `REQ` for other kinds is refused, in the words of strfry.
     AllowsKinds(&'static [u64]),
+    /// A filter for mentions matches nothing unless it has kinds.
+    NeedsKindsForMentions,
+    /// Only subscriptions with a limit of 0 get events, as at a members-only khatru.
+    ServesOnlyLive,
+    /// NIP-77 sets have only so many of the newest events.
+    CapsSets(u64),
     /// Each message to the client takes a millisecond or more.
     Slow,
     /// An event of this kind is not stored, and gets this answer.
@@ -46,6 +53,8 @@ pub(crate) enum Verdict {
     Accepted,
     Blocked,
     BlockedWithoutId,
+    /// The event is stored after all.
+    BlockedAndStored,
 }
 
 impl Fault {
@@ -59,6 +68,7 @@ impl Fault {
             Self::RefusesTags if filter["#p"].is_array() => {
                 Some("restricted: mentions are private".into())
             }
+            Self::RefusesAll if filter.is_object() => Some("blocked: not today".into()),
             Self::RefusesMessages => kinds
                 .any(|kind| kind == 4)
                 .then(|| "restricted: we can't serve DMs to unauthenticated users".into()),
@@ -83,9 +93,11 @@ pub(crate) struct Seen {
     /// In their order, with repetitions.
     pub(crate) published_kinds: Vec<Value>,
     pub(crate) requests_for_ids: usize,
+    /// The filters of all `REQ`s.
+    pub(crate) filters: usize,
     /// All messages of clients, one after the other.
     pub(crate) requests: String,
-    /// The words for refused requests, by the ids of their subscriptions.
+    /// The words for refused requests, by the ids of their subscriptions, and the ids of refused events.
     refusals: HashMap<String, String>,
 }
 
@@ -254,10 +266,17 @@ impl Proxy {
         if message[0] == "EVENT" {
             self.seen().published.insert(id_of(&message[1]));
             self.seen().published_kinds.push(message[1]["kind"].clone());
-            if matches!(self.fault, Fault::Drops(kind, _) if message[1]["kind"] == kind) {
+            if let Fault::Drops(kind, Verdict::BlockedAndStored) = self.fault {
+                if message[1]["kind"] == kind {
+                    self.seen().refusals.insert(message[1]["id"].to_string(), String::new());
+                }
+            } else if matches!(self.fault, Fault::Drops(kind, _) if message[1]["kind"] == kind) {
                 // The relay refuses this event, and `inspect_answer` changes its answer.
                 message[1]["sig"] = "12".repeat(64).into();
             }
+        }
+        if message[0] == "REQ" || message[0] == "NEG-OPEN" {
+            self.spoil_filters(message);
         }
         let mut filters = message.as_array().into_iter().flatten().skip(2);
         if let Some(text) =
@@ -275,15 +294,38 @@ impl Proxy {
         !(asks_for_ids && self.fault == Fault::Stalls)
     }
 
+    fn spoil_filters(&self, message: &mut Value) {
+        let is_req = message[0] == "REQ";
+        let parts = message.as_array_mut().into_iter().flatten();
+        for filter in parts.filter(|part| part.is_object()) {
+            self.seen().filters += usize::from(is_req);
+            let matches_nothing = match self.fault {
+                Fault::NeedsKindsForMentions => {
+                    filter["#p"].is_array() && filter["kinds"].is_null()
+                }
+                Fault::ServesOnlyLive => filter["limit"] != 0,
+                _ => false,
+            };
+            if matches_nothing {
+                filter["kinds"] = json!([65_535]);
+            }
+            if let (Fault::CapsSets(cap), false) = (self.fault, is_req) {
+                filter["limit"] = cap.into();
+            }
+        }
+    }
+
     fn inspect_answer(&self, message: &mut Value) {
         if let Fault::Drops(_, verdict) = self.fault
             && message[0] == "OK"
-            && message[2] == false
+            && (message[2] == false || self.seen().refusals.contains_key(&message[1].to_string()))
         {
             let text = format!("blocked: {} is not paid for", message[1]);
             *message = match verdict {
                 Verdict::Accepted => json!(["OK", message[1], true, ""]),
-                Verdict::Blocked => json!(["OK", message[1], false, text]),
+                Verdict::Blocked | Verdict::BlockedAndStored => {
+                    json!(["OK", message[1], false, text])
+                }
                 Verdict::BlockedWithoutId => json!(["OK", "", false, text]),
             };
         }

@@ -1,7 +1,7 @@
 //! Visits without a login, which confirm the people's events that the relay serves to them.
 //!
-//! Collecting confirms what it downloads. That leaves out what the store had already, and what came
-//! with a login. So a visit of its own asks for those, as if the store lacked them.
+//! Collecting confirms what it downloads. That leaves out what the store had already, what came with a
+//! login, and what a live visit has brought. So a visit of its own asks for those, as if the store lacked them.
 
 use std::sync::Arc;
 

@@ -21,7 +21,7 @@ pub(super) struct Facts {
     pub names: HashMap<PubKey, String>,
     /// The stored events of each named person.
     pub events: HashMap<PubKey, u64>,
-    /// For each person without a relay list, whether a relay has had events of theirs.
+    /// For each named person, and each without a relay list, whether a relay has had notes of theirs.
     pub is_found: HashMap<PubKey, bool>,
     pub shrunk_lists: Vec<ShrunkList>,
 }
@@ -41,7 +41,7 @@ impl Facts {
             *facts.events.entry(event.pubkey()).or_default() += 1;
             facts.shrunk_lists.extend(own.history.shrunk(event));
         })?;
-        for person in &subjects.without_list {
+        for person in subjects.without_list.iter().chain(&subjects.named) {
             // An indexer has everybody's profile and lists. With a filter, there may be nothing else to find.
             let note = own.find_map(&[Filter::new().authors([person])], |event| {
                 let is_indexed = matches!(event.kind().0, PROFILE | CONTACTS | 10_000..20_000);

@@ -17,8 +17,8 @@ pub(super) enum Task {
     Authors,
     /// Fetches what collected events refer to. It has no wants.
     Context,
-    /// Reads all deletions of the named people before a restore, without a record: one may have reached the
-    /// relay long after its date.
+    /// Reads all deletions and replaceable events of the named people before a restore, without a record: one
+    /// may have reached the relay long after its date.
     Deletions,
     /// Reads the named people's events without a login, to learn which of them are public.
     Confirm,
@@ -203,7 +203,7 @@ impl Job {
 
     /// Whether its visit waits for a rate limit, which may take days.
     pub(super) fn is_throttled(&self) -> bool {
-        self.visit.as_ref().is_some_and(|visit| visit.progress.time_left.is_some())
+        self.visit.as_ref().is_some_and(|visit| visit.progress.is_throttled())
     }
 
     pub(super) fn begin(&mut self, turn: Turn) {

@@ -1,7 +1,7 @@
 //! The stored events of the named people, and which of them a restore may send.
 //!
-//! An event is *confirmed* when a relay has served it to a connection without a login. Nothing else
-//! counts: not its kind, not its id in a NIP-77 set, and not who may read this store.
+//! An event is *confirmed* when a relay has served it in answer to a query without a login. Nothing else
+//! counts: not its kind, not a live subscription, not its id in a NIP-77 set, and not who may read this store.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

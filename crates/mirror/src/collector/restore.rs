@@ -2,20 +2,22 @@
 //! relay learns not even the id of another one.
 
 use std::cmp::Reverse;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::slice;
 use std::sync::Arc;
 
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use zeolite_client::RelayAddress;
 use zeolite_proto::{Event, EventId, Filter, Kind, KindClass, Outcome, PubKey, Timestamp};
 use zeolite_store::ReadError;
 
-use super::own_events::OwnEvents;
+use super::confirm;
+use super::own_events::{Hold, OwnEvents};
 use super::urls::read_entry;
 use crate::machine::{Delivery, End, ReconcileError, SharedDelivery};
 use crate::net::{Ended, LocalSet, LocalStore, Run};
-use crate::settings::Settings;
+use crate::settings::{RestoreAnyway, Settings};
 
 /// Sends the relay what it lacks. A dry run only finds the ids.
 pub(super) async fn visit<S: LocalStore>(
@@ -36,6 +38,48 @@ pub(super) async fn visit<S: LocalStore>(
         uncompared.into_iter().for_each(|id| delivery.lock().note_absent(id));
     }
     ended
+}
+
+/// Reads the people's deletions, and the newer versions of the replaceable events that would be restored.
+pub(super) async fn reread<S: LocalStore>(
+    mut run: Run<S>,
+    own: Arc<OwnEvents>,
+    confirms: bool,
+    stop: CancellationToken,
+) -> Ended {
+    if let Some(receiver) = run.visit.as_mut().and_then(|visit| visit.selection.as_mut()) {
+        let (version, mut selection) = receiver.borrow().clone();
+        // A filter without kinds has the versions too.
+        let of_deletions = selection.exact.iter().filter(|filter| filter.kinds.is_some());
+        let people = Filter::new().authors(of_deletions.flat_map(|it| it.authors.iter().flatten()));
+        let anyway = run.settings.restore_anyway;
+        match own.read(move |own| newer_versions(own, people, anyway)).await {
+            Ok(versions) => selection.exact.extend(versions),
+            Err(failure) => return Ended::without_call(failure.into()),
+        }
+        *receiver = watch::channel((version, selection)).1;
+    }
+    if confirms { confirm::collect(run, own, stop).await } else { run.run(stop).await }
+}
+
+/// `None` if these people have no replaceable event that may be restored.
+fn newer_versions(
+    own: &OwnEvents,
+    people: Filter,
+    anyway: RestoreAnyway,
+) -> Result<Option<Filter>, ReadError> {
+    let mut kinds = BTreeSet::new();
+    let mut since = Timestamp(u64::MAX);
+    own.scan(slice::from_ref(&people), |event| {
+        // An unconfirmed one may be confirmed in this round.
+        let is_ruled_out =
+            || matches!(own.hold(event, anyway), Some(Hold::Private | Hold::UncheckedVersion));
+        if event.address().is_some() && !is_ruled_out() {
+            kinds.insert(event.kind().0);
+            since = since.min(event.created_at());
+        }
+    })?;
+    Ok((!kinds.is_empty()).then(|| people.kinds(kinds).since(since)))
 }
 
 /// The events that may go to one relay.

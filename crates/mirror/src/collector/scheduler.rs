@@ -346,7 +346,8 @@ impl Scheduler {
             address: upstream.route.address.clone(),
             is_named: upstream.route.is_named,
             logs_in,
-            confirms: upstream.route.is_open && !logs_in,
+            // Some private relays serve live subscriptions without a login. Only a query proves anything.
+            confirms: upstream.route.is_open && !logs_in && turn != Turn::Live,
             is_live: turn == Turn::Live,
             is_first: job.result.is_none(),
             skips_negentropy: match id.1 {

@@ -210,6 +210,9 @@ impl<S: LocalStore> Visits<S> {
                 let own = own.expect("only people are restored");
                 self.tasks.spawn(restore::visit(run, own, delivery, stop.clone()))
             }
+            (Task::Deletions, Some(own)) => {
+                self.tasks.spawn(restore::reread(run, own, confirms, stop.clone()))
+            }
             (Task::Confirm, Some(own)) if confirms => {
                 self.tasks.spawn(confirm::visit(run, own, unless_confirmed, stop.clone()))
             }

@@ -30,6 +30,15 @@ const MENTION_KINDS: [u16; 36] = [
     34_235,
 ];
 
+/// Further kinds for the named people: lists that have them, deletions, poll responses, events of Git
+/// repositories, and short videos.
+const FURTHER_MENTION_KINDS: [u16; 12] =
+    [3, 5, 1018, 1619, 1630, 1631, 1632, 1633, 10_000, 30_000, 34_236, 39_089];
+
+/// The kinds that have a `P` tag. It names the author of the root of a thread (NIP-22, NIP-34), and the sender
+/// of a zap (NIP-57).
+const UPPERCASE_MENTION_KINDS: [u16; 4] = [1111, 1244, 1619, 9735];
+
 /// What is wanted of a person.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) enum Topic {
@@ -168,14 +177,13 @@ impl Selector {
             _ if people.is_empty() => return Vec::new(),
             Topic::Lists => Vec::new(),
             Topic::Events => templates.map(|template| template.authors(people)).collect(),
-            Topic::Contacts => vec![Filter::new().authors(people).kinds([CONTACTS])],
-            Topic::Mentions => templates.flat_map(|template| mentions(template, people)).collect(),
-            Topic::FollowMentions => templates
-                .map(|template| {
-                    if template.kinds.is_some() { template } else { template.kinds(MENTION_KINDS) }
-                })
-                .flat_map(|template| mentions(template, people))
-                .collect(),
+            Topic::Contacts => vec![contact_lists(people)],
+            Topic::Mentions | Topic::FollowMentions => {
+                let further =
+                    if topic == Topic::Mentions { &FURTHER_MENTION_KINDS[..] } else { &[] };
+                let kinds = [&MENTION_KINDS, further].concat();
+                templates.flat_map(|template| mentions(&template, people, &kinds)).collect()
+            }
             Topic::GiftWraps => templates
                 .filter(|it| it.kinds.as_ref().is_none_or(|kinds| kinds.contains(&Kind::GIFT_WRAP)))
                 .map(|template| template.kinds([Kind::GIFT_WRAP.0]).tag('p', people))
@@ -186,21 +194,30 @@ impl Selector {
             let lists = RELAY_LIST_KINDS.into_iter().chain(DELETIONS).chain([PROFILE]);
             filters.push(Filter::new().authors(people).kinds(lists));
             let followers: Vec<_> =
-                people.iter().filter(|it| self.followers.contains(it)).collect();
+                people.iter().copied().filter(|it| self.followers.contains(it)).collect();
             if !followers.is_empty() {
-                let contacts = [CONTACTS].into_iter().chain(DELETIONS);
-                filters.push(Filter::new().authors(followers).kinds(contacts));
+                filters.push(contact_lists(&followers));
             }
         }
         filters
     }
 }
 
-/// `P` names the author of the root of a comment's thread (NIP-22), and the sender of a zap (NIP-57).
-fn mentions(template: Filter, people: &[PubKey]) -> Vec<Filter> {
-    let mut filters = vec![template.clone().tag('p', people)];
+/// With the deletions, which would otherwise take a filter of their own.
+fn contact_lists(people: &[PubKey]) -> Filter {
+    Filter::new().authors(people).kinds([CONTACTS].into_iter().chain(DELETIONS))
+}
+
+/// The filters always have kinds, as those of apps do. Relays are not tested with others, and some answer
+/// them wrongly.
+fn mentions(template: &Filter, people: &[PubKey], kinds: &[u16]) -> Vec<Filter> {
+    let with_kinds = |kinds: &[u16]| match template.kinds {
+        Some(_) => template.clone(),
+        None => template.clone().kinds(kinds.iter().copied()),
+    };
+    let mut filters = vec![with_kinds(kinds).tag('p', people)];
     if template.tags.iter().all(|tag| tag.letter != b'P') {
-        filters.push(template.tag('P', people));
+        filters.push(with_kinds(&UPPERCASE_MENTION_KINDS).tag('P', people));
     }
     filters
 }

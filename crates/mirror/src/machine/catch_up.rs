@@ -400,6 +400,9 @@ impl CatchUp {
             (Stage::Comparing(_), PeerEvent::Download(Unserved(_, refused))) => {
                 self.fall_back_to_pages(refused, work);
             }
+            (Stage::Comparing(_), PeerEvent::Lookup(event)) => {
+                work.transfers.take_lookup(event, work.peer);
+            }
             (Stage::Comparing(stage), PeerEvent::Session(event)) => stage.take_session(event, work),
             (Stage::Comparing(stage), PeerEvent::Probed(probed)) => stage.take_probed(probed, work),
             (Stage::Reading(stage), PeerEvent::Page(event)) => {

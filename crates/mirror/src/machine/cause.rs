@@ -66,7 +66,7 @@ causes! {
     /// The upstream lists events but does not serve them, as strfry does with private messages, or
     /// it reports that its results are incomplete, as chorus does.
     Withheld = "withheld", note;
-    /// The upstream returned no events at all.
+    /// The upstream returned no events at all, or no relay had any notes by a person you named.
     NothingShown = "nothing_shown", note;
     /// The filter includes kind 4 or 1059, but the mirror did not authenticate, or its key cannot
     /// read other people's messages. A client cannot tell how many of these events are hidden.
@@ -104,6 +104,9 @@ causes! {
     /// After a restore, some events that were eligible to be sent are still on none of the `write`
     /// relays.
     OnNoRelay = "on_no_relay", failure;
+    /// An inbox (`read`) relay of a person you named was not read completely, so replies and other
+    /// mentions may be missing.
+    InboxUnread = "inbox_unread", note;
 }
 
 #[cfg(test)]

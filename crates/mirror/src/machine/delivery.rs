@@ -25,6 +25,8 @@ enum Fate {
     Accepted,
     /// The relay has accepted it, and lacked it afterwards.
     NotKept,
+    /// The relay has served it by its id, whatever its NIP-77 set says.
+    Served,
     /// The relay says that it has the event, or a newer version.
     Superseded,
     /// The index of the reason.
@@ -39,6 +41,8 @@ pub(crate) struct Delivery {
     reasons: Vec<String>,
     /// Events that wait for the end of a comparison, by their places.
     pub(super) due: BTreeMap<usize, EventId>,
+    /// Rejected events that are still to be asked for. Some relays store an event and answer `OK false`.
+    pub(super) rejected: Vec<EventId>,
     /// Whether the relay has each event without a fate.
     pub(super) is_compared: bool,
 }
@@ -67,10 +71,13 @@ impl Delivery {
     }
 
     pub(super) fn note_served(&mut self, id: &EventId) {
-        self.fates.remove(id);
+        self.fates.insert(*id, Fate::Served);
     }
 
     pub(super) fn note_outcome(&mut self, id: EventId, outcome: &UploadOutcome) {
+        if matches!(outcome, UploadOutcome::Refused(_) | UploadOutcome::Failed(_)) {
+            self.rejected.push(id);
+        }
         let fate = match outcome {
             UploadOutcome::Accepted | UploadOutcome::Duplicate => Fate::Accepted,
             UploadOutcome::Superseded => Fate::Superseded,
@@ -119,7 +126,7 @@ impl Delivery {
         self.events.iter().map(|(id, (_, kind))| {
             let has_arrived = match self.fates.get(id) {
                 None => self.is_compared,
-                Some(Fate::Accepted | Fate::Superseded) => true,
+                Some(Fate::Accepted | Fate::Served | Fate::Superseded) => true,
                 // Some relays obey these without storing them.
                 Some(Fate::NotKept) => [Kind::DELETION, Kind::VANISH].contains(kind),
                 Some(Fate::Unsent | Fate::Refused(_)) => false,
@@ -132,7 +139,7 @@ impl Delivery {
         let mut lacking = BTreeMap::<String, u64>::new();
         for fate in self.fates.values().filter(|_| self.is_compared) {
             let reason = match fate {
-                Fate::Accepted | Fate::Superseded => continue,
+                Fate::Accepted | Fate::Served | Fate::Superseded => continue,
                 Fate::Unsent => "not sent yet",
                 Fate::NotKept => "accepted, and then not served",
                 Fate::Refused(at) => self.reasons.get(*at).map_or("other refusals", String::as_str),

@@ -8,6 +8,9 @@ use std::time::Duration;
 use super::cause::Cause;
 use super::collection::{Collection, UpstreamState};
 
+/// The trouble while there is no estimate.
+const THROTTLED: &str = "the relay limits the rate of events, and the time left is not known yet";
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Phase {
     #[default]
@@ -47,7 +50,8 @@ pub struct Progress {
     pub need_waiting: u64,
     /// Ids waiting to be sent.
     pub have_waiting: u64,
-    /// About how long the events that wait to be sent will take, if a relay limits their rate.
+    /// About how long the events that wait to be sent will take, if a relay limits their rate and that
+    /// rate is known.
     pub time_left: Option<Duration>,
     /// The latest trouble, for people.
     pub trouble: Option<String>,
@@ -61,6 +65,20 @@ impl Progress {
     /// Whether the latest catch-up has left a difference that nothing explains.
     pub fn is_incomplete(&self) -> bool {
         self.findings.iter().any(|finding| finding.is_failure)
+    }
+
+    pub(super) fn set_time_left(&mut self, is_throttled: bool, time_left: Option<Duration>) {
+        self.time_left = time_left;
+        let is_unknown = is_throttled && time_left.is_none();
+        if is_unknown && self.phase != Phase::Connecting {
+            self.trouble = Some(THROTTLED.to_owned());
+        }
+        self.trouble.take_if(|trouble| !is_unknown && trouble == THROTTLED);
+    }
+
+    /// Whether events wait for a relay's rate limit.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.time_left.is_some() || self.trouble.as_deref() == Some(THROTTLED)
     }
 
     /// How a mirror with one upstream stands, and why if that is not good.

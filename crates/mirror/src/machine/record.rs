@@ -61,6 +61,9 @@ pub(super) struct IdLists {
     /// 8 bytes each.
     #[serde(with = "base64_text")]
     pub present: Vec<u8>,
+    /// Whole ids.
+    #[serde(with = "base64_text", skip_serializing_if = "Vec::is_empty")]
+    pub latest_uploads: Vec<u8>,
 }
 
 pub(super) mod base64_text {

@@ -87,17 +87,24 @@ fn middle(since: u64, until: u64) -> u64 {
     since + (until - since).div_ceil(2)
 }
 
-/// Names the events of the span, in the numbers that `--since` and `--until` take.
+/// Names the events of the span, with dates that `--since` and `--until` take.
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [since, until] = [self.since, self.until].map(date);
         match (self.since, self.until) {
             (0, CREATED_AT_MAX) => f.write_str("events of any time"),
-            (0, until) => write!(f, "events created until {until}"),
-            (since, CREATED_AT_MAX) => write!(f, "events created since {since}"),
-            (since, until) if since == until => write!(f, "events created at {since}"),
-            (since, until) => write!(f, "events created from {since} to {until}"),
+            (0, _) => write!(f, "events created until {until}"),
+            (_, CREATED_AT_MAX) => write!(f, "events created since {since}"),
+            _ if since == until => write!(f, "events created at {since}"),
+            _ => write!(f, "events created from {since} to {until}"),
         }
     }
+}
+
+/// Beyond the calendar, the number of seconds.
+fn date(second: u64) -> String {
+    let date = second.try_into().ok().and_then(|second| jiff::Timestamp::from_second(second).ok());
+    date.map_or_else(|| second.to_string(), |date| date.to_string())
 }
 
 /// A set of seconds. Its spans are sorted, and neither overlap nor touch.

@@ -165,6 +165,14 @@ impl Machine {
                 evidence.add(Observation::LiveSilent);
             }
         }
+        let counts = &self.transfers.counts;
+        match self.transfers.barred.clone() {
+            Some((text, events)) if counts.accepted + counts.accepted_duplicate > 0 => {
+                evidence.add_times(Observation::RefusedThere(text), events);
+            }
+            Some((text, _)) => evidence.add(Observation::LoginWanted(text)),
+            None => {}
+        }
         if let Some(text) = self.peer.client.redaction() {
             evidence.add(Observation::Redacted(text.to_owned()));
         }
@@ -199,7 +207,9 @@ impl Machine {
         let (down, up) = self.peer.waiting();
         progress.need_waiting = down as u64;
         progress.have_waiting = up as u64;
-        self.progress.time_left = self.peers().filter_map(|peer| peer.upload.time_left()).max();
+        let is_throttled = self.peers().any(|peer| peer.upload.is_throttled());
+        let time_left = self.peers().filter_map(|peer| peer.upload.time_left()).max();
+        self.progress.set_time_left(is_throttled, time_left);
     }
 
     pub(super) fn finish(&mut self, end: End) {

@@ -14,7 +14,7 @@ pub(super) use self::inbox::{Origin, Ticket};
 pub(super) use self::ledger::{Ledger, Mark};
 use super::claims::Claimant;
 use super::delivery::{Delivery, SharedDelivery};
-use super::peer::{Peer, Room};
+use super::peer::{DownloadEvent, Peer, Room};
 use super::progress::Counts;
 use super::scope::Scope;
 use super::verdict::Observation;
@@ -42,10 +42,12 @@ pub(super) struct Transfers {
     pub counts: Counts,
     /// Whether it is remembered which events the upstream has.
     tracks_presence: bool,
-    /// The upstream wants a login before it takes any event, in this catch-up.
-    is_barred: bool,
+    /// The upstream's words for events that it takes only after a login, and their number in this catch-up.
+    pub barred: Option<(String, u64)>,
     /// Events that the local side has failed to store or to give.
     pub local_failures: u64,
+    /// Why it has failed on the latest one, if it has said.
+    pub local_failure_reason: Option<String>,
     pub claimant: Option<Arc<Claimant>>,
     /// Events that this machine needed and another one has brought.
     settled: u64,
@@ -66,8 +68,9 @@ impl Transfers {
             ledger: Ledger::default(),
             counts: Counts::default(),
             tracks_presence: false,
-            is_barred: false,
+            barred: None,
             local_failures: 0,
+            local_failure_reason: None,
             claimant: None,
             settled: 0,
             delivery: None,
@@ -82,6 +85,14 @@ impl Transfers {
     pub(super) fn lose_local(&mut self) {
         self.inbox = Inbox::new(self.inbox_events_max);
         self.claimant.iter().for_each(|claimant| claimant.release_all());
+    }
+
+    /// Says how the local side fails.
+    pub(super) fn local_failure(&self, what: &str) -> Observation {
+        Observation::LocalFailed(match &self.local_failure_reason {
+            Some(reason) => format!("{what}: {reason}"),
+            None => what.to_owned(),
+        })
     }
 
     /// Grows with every event that makes the sets more alike.
@@ -139,7 +150,7 @@ impl Transfers {
 impl Transfers {
     pub(super) fn begin_catch_up(&mut self) {
         self.ledger.clear(Mark::Skipped);
-        self.is_barred = false;
+        self.barred = None;
         if self.is_dry_run {
             self.counts.need = 0;
             self.counts.have = 0;
@@ -304,12 +315,47 @@ impl Transfers {
         self.ledger.mark(id, Mark::Refused);
     }
 
+    /// As [`Self::send`] for what a NIP-77 set lacks. Events that the upstream has accepted are asked for by id
+    /// instead, since some relays cut their sets.
+    pub(super) fn send_or_look_up(&mut self, have: &[EventId], peer: &mut Peer) -> Found {
+        let is_doubtful = |id: &EventId| {
+            self.ledger.is_echo(id)
+                && !self.ledger.is_explained_there(id)
+                && !self.ledger.has(id, Mark::SeenLive)
+        };
+        let (doubtful, missing): (Vec<_>, Vec<_>) = have.iter().copied().partition(is_doubtful);
+        let mut found = self.send(&missing, peer);
+        for id in doubtful {
+            found.differs = true;
+            found.is_cut |= !peer.lookup.push(id);
+        }
+        found
+    }
+
+    /// Takes the result of a lookup during a comparison.
+    pub(super) fn take_lookup(&mut self, event: DownloadEvent, peer: &mut Peer) {
+        let absent = match event {
+            DownloadEvent::Came(event) => {
+                self.with_delivery(|delivery| delivery.note_served(&event.id()));
+                return self.ledger.note_sent_enough(&event.id());
+            }
+            DownloadEvent::Settled { .. } => return,
+            DownloadEvent::Withheld(id) => vec![id],
+            DownloadEvent::Unserved(ids, _) => ids,
+        };
+        // A restore reports them. A mirror sends them once more, since the relay may have lost them.
+        if self.delivery.is_some() {
+            absent.iter().for_each(|id| self.ledger.note_sent_enough(id));
+        }
+        self.send(&absent, peer);
+    }
+
     /// Begins to send what only the local side has.
     pub(super) fn send(&mut self, have: &[EventId], peer: &mut Peer) -> Found {
         let mut found = Found::default();
         self.with_delivery(|delivery| have.iter().for_each(|id| delivery.note_absent(*id)));
         let (_, waiting) = peer.waiting();
-        for id in have.iter().filter(|_| self.direction.is_up() && !self.is_barred) {
+        for id in have.iter().filter(|_| self.direction.is_up()) {
             if self.ledger.is_explained_there(id) || self.ledger.has(id, Mark::Skipped) {
                 continue;
             }
@@ -329,16 +375,21 @@ impl Transfers {
         found
     }
 
-    /// Begins to send what a restore has found missing, in its order. False if there is nothing.
-    /// `is_compared` if no window is left for another stage.
+    /// Begins to send what a restore has found missing, in its order, and then to ask for what was rejected.
+    /// False if there is nothing. `is_compared` if no window is left for another stage.
     pub(super) fn send_deferred(&mut self, is_compared: bool, peer: &mut Peer) -> bool {
         let Some(delivery) = &self.delivery else { return false };
         let mut delivery = delivery.lock();
         delivery.is_compared = is_compared;
         let due = delivery.due.len();
+        if due == 0 {
+            let rejected = delivery.rejected.len();
+            delivery.rejected.retain(|id| !peer.lookup.push(*id));
+            return rejected > 0;
+        }
         delivery.due.retain(|_, id| !peer.upload.push(*id));
         self.counts.have += (due - delivery.due.len()) as u64;
-        due > 0
+        true
     }
 
     /// Sends a new local event, unless it came from the upstream. False if there is no room for it.
@@ -377,7 +428,10 @@ impl Transfers {
                 self.count_fate(&fate);
                 self.with_delivery(|delivery| delivery.note_outcome(id, &fate));
                 self.note_fate(&id, why_sent, &fate);
-                return Observation::of_upload(id, fate);
+                // What a missing login means depends on whether other events get through.
+                if !matches!(fate, UploadOutcome::Barred(_)) {
+                    return Observation::of_upload(id, fate);
+                }
             }
         }
         None
@@ -401,6 +455,9 @@ impl Transfers {
         match fate {
             UploadOutcome::Accepted | UploadOutcome::Duplicate => {
                 self.ledger.note_accepted(id);
+                if self.tracks_presence {
+                    self.ledger.note_upload(*id);
+                }
                 self.note_present(id);
                 if why_sent == UploadReason::Live {
                     self.ledger.mark(id, Mark::SeenLive);
@@ -414,7 +471,10 @@ impl Transfers {
             | UploadOutcome::Refused(_)
             | UploadOutcome::TooLarge { .. } => self.ledger.mark(id, Mark::Refused),
             UploadOutcome::Failed(_) => self.ledger.mark(id, Mark::Failed),
-            UploadOutcome::Barred(_) => self.is_barred = true,
+            UploadOutcome::Barred(text) => {
+                self.ledger.mark(id, Mark::Skipped);
+                self.barred.get_or_insert_with(|| (text.clone(), 0)).1 += 1;
+            }
             UploadOutcome::Unread => self.local_failures += 1,
         }
     }

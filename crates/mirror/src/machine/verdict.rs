@@ -156,6 +156,10 @@ pub(super) struct Evidence {
 
 impl Evidence {
     pub(super) fn add(&mut self, observation: Observation) {
+        self.add_times(observation, 1);
+    }
+
+    pub(super) fn add_times(&mut self, observation: Observation, times: u64) {
         let Some(cause) = observation.cause() else {
             self.has_events = true;
             return;
@@ -173,7 +177,7 @@ impl Evidence {
             Cause::Withheld | Cause::RefusedThere | Cause::Protected | Cause::RefusedHere
         );
         if !is_repeated || counts_events {
-            observed.count += observation.count();
+            observed.count += times * observation.count();
         }
         if !is_repeated && observed.kept.len() < KEPT_MAX {
             observed.kept.push(observation);
@@ -373,6 +377,10 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::NoNegentropy | Cause::LargeSet => {
             "leave out --mode negentropy, so that it is read page by page"
         }
+        Cause::LocalFailure if settings.down_plugin.as_ref().is_some_and(|it| it != "none") => {
+            "make sure that the down_plugin program answers every event and that the disk is not \
+             full, and run the mirror again"
+        }
         Cause::LocalFailure => {
             "check its log, free up disk space if it is full, and run the mirror again"
         }
@@ -424,6 +432,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         | Cause::HeldBack
         | Cause::UncheckedVersions
         | Cause::PersonUnread
+        | Cause::InboxUnread
         | Cause::RelayUnread
         | Cause::FollowsUnread
         | Cause::BlockListUnread

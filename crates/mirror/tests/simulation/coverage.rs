@@ -191,8 +191,9 @@ fn cost_of_sending_follows_what_there_is_to_send() {
     simulator.local.store.publish(&note(WALL - 100 * DAY_S, 1));
     simulator.restart(up, SECOND);
     assert_eq!((simulator.end(), simulator.counts().sent), (End::Converged, 1));
-    // One event shows that the relay has kept what it had.
-    assert_eq!((simulator.upstream.served, simulator.unexplained(&Filter::default()).1), (1, 0));
+    // The latest upload, the newest event and a random one show that the relay has kept what it had.
+    assert_eq!(simulator.unexplained(&Filter::default()).1, 0);
+    assert!((2..=3).contains(&simulator.upstream.served), "{}", simulator.upstream.served);
 }
 
 #[test]

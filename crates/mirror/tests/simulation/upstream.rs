@@ -214,6 +214,9 @@ impl Upstream {
         }
         let message = ClientMsg::parse(text, &mut EventParser::new());
         let message = message.unwrap_or_else(|error| panic!("{error}: {text}"));
+        if let Some(refusal) = self.name_wait(&message) {
+            return vec![refusal];
+        }
         if let ClientMsg::Event(event) = &message
             && let Some(refusal) = self.refuse_write(event)
         {

@@ -68,6 +68,10 @@ pub(crate) struct Behaviour {
     pub hidden: HashSet<EventId>,
     /// Refused permanently when sent up.
     pub refused: HashSet<EventId>,
+    /// Refused when sent up without a login.
+    pub needs_login: HashSet<EventId>,
+    /// Until this time it refuses all requests and events, and names the wait (NIP-01).
+    pub names_wait: Option<Duration>,
     /// Accepted when sent up, and never stored.
     pub swallowed: HashSet<EventId>,
     /// Shown only after a login, which it asks for at the first question.
@@ -156,6 +160,8 @@ impl Default for Behaviour {
             gives_eose_hints: false,
             hidden: HashSet::new(),
             refused: HashSet::new(),
+            needs_login: HashSet::new(),
+            names_wait: None,
             swallowed: HashSet::new(),
             members_only: HashSet::new(),
             requires_login: false,

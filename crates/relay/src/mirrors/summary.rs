@@ -15,6 +15,10 @@ use crate::limits::UPSTREAM_REASON_CHARS_MAX;
 const NO_MESSAGES: &str = "private messages are not copied from relays that want a login; \
     next: set auth_key_file and auth_at = \"people\"";
 
+const PROTECTED_ADVICE: &str = "publish your own to this relay from your app; or, if you trust that \
+    relay, add a [[mirror]] table with its url, a filter for the authors, and trust = true. Set \
+    auth.members_only first, or anyone can read them here";
+
 #[derive(Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MirrorSummary {
@@ -106,6 +110,8 @@ impl MirrorSummary {
             _ if finding.is_failure => None,
             Cause::NotLive if misses_new_events(&progress) => Some(with_advice(finding)),
             Cause::PrivateKinds if lacks_key => Some(NO_MESSAGES.to_owned()),
+            Cause::Protected => Some(format!("{}; next: {PROTECTED_ADVICE}", finding.what)),
+            Cause::InboxUnread => Some(with_advice(finding)),
             _ => None,
         });
         let mut summary = Self {

@@ -70,3 +70,25 @@ fn profile_and_lists_go_first_and_then_the_newest() {
         assert_eq!(home.seen().published_kinds, [3, 0, 10_002, 10_000, 30_000, 5, 1, 6, 7]);
     }
 }
+
+#[test]
+fn relay_that_caps_its_sets_is_asked_by_id_before_events_count_as_missing() {
+    let homes = [Upstream::with(Fault::CapsSets(10), "")];
+    let (_index, flags) = source(&homes, &[1; 40]);
+    let collector = Collector::new();
+    for sent in [41, 0] {
+        let summary = collector.collect(&flags);
+        let home = entry(&summary, &homes[0].url);
+        assert_eq!((&home["restore"]["present"], &home["sent"]), (&json!(41), &json!(sent)));
+    }
+}
+
+#[test]
+fn event_that_is_rejected_and_stored_counts_as_present() {
+    for config in CONFIGS {
+        let homes = [Upstream::with(Fault::Drops(5, Verdict::BlockedAndStored), config)];
+        let (_index, flags) = source(&homes, &[1, 5]);
+        let summary = Collector::new().collect(&flags);
+        assert_eq!(entry(&summary, &homes[0].url)["restore"]["present"], 3, "{summary}");
+    }
+}

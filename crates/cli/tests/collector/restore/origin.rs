@@ -1,7 +1,7 @@
 //! Only what a relay has served without a login is restored.
 
 use serde_json::json;
-use zeolite_testkit::{Ids, id_of, ids_of};
+use zeolite_testkit::{Ids, id_of, ids_of, now};
 
 use super::{LOGIN, assert_not_shown, club, collector_with_key, import};
 use crate::collector::Collector;
@@ -158,4 +158,23 @@ fn relay_at_a_private_address_confirms_nothing_although_the_list_names_it() {
     let summary = Collector::new().collect(&format!("{flags} --restore"));
     assert_eq!(other.seen().published, Ids::new());
     assert_eq!(summary["held_back"], 2);
+}
+
+#[test]
+fn note_that_came_only_on_a_live_subscription_is_not_confirmed() {
+    let mut people = People::new();
+    let (club, home) = (Upstream::with(Fault::ServesOnlyLive, ""), Upstream::start());
+    let [list, open] = [people.relay_list(ALICE, &[&club, &home]), people.note(ALICE)];
+    home.hold([&list, &open]);
+    let collector = Collector::new();
+    let flags = people.alice_from(&home.url);
+    let running = collector.start_live(&flags);
+    let secret = [people.note_at(ALICE, now())];
+    club.hold(&secret);
+    collector.await_events(&secret);
+    drop(running);
+
+    let summary = collector.once(&format!("{flags} --restore")).json();
+    assert_eq!(summary["held_back"], 1, "{summary}");
+    assert_not_shown(&home, &secret[0]);
 }

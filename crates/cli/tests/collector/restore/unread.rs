@@ -198,3 +198,25 @@ fn deletion_that_reached_a_relay_without_negentropy_late_is_obeyed() {
         assert_eq!(home.seen().published, ids_of(kept.iter().chain([&deletion])));
     }
 }
+
+#[test]
+fn newer_version_that_reached_a_relay_without_negentropy_late_is_restored() {
+    for (kind, tags) in [(0, json!([])), (30_023, json!([["d", "a"]]))] {
+        let mut people = People::new();
+        let mut home = Upstream::start();
+        let other = Upstream::without_negentropy();
+        let [old, new] = [(); 2].map(|()| people.event(ALICE, kind, tags.clone()));
+        let mut kept = people.notes(ALICE, 40);
+        kept.push(people.relay_list(ALICE, &[&home, &other]));
+        home.hold(kept.iter().chain([&old]));
+        other.hold(&kept);
+        let collector = Collector::new();
+        let flags = people.alice_from(&home.url);
+        collector.collect(&flags);
+        other.hold([&new]);
+        home.wipe();
+
+        collector.collect(&format!("{flags} --restore"));
+        assert_eq!(home.seen().published, ids_of(kept.iter().chain([&new])), "kind {kind}");
+    }
+}

@@ -11,6 +11,7 @@ use super::Scheduler;
 use crate::collector::facts::{Facts, Subjects};
 use crate::collector::job::{Reading, Task};
 use crate::collector::planner::Sources;
+use crate::collector::upstream::Upstream;
 use crate::collector::wants::Topic;
 use crate::machine::{Cause, Finding, PersonReport, PersonState};
 
@@ -106,11 +107,47 @@ impl Scheduler {
     pub(super) fn findings_of_people(&self, verdicts: &Verdicts) -> Vec<Finding> {
         let findings = [
             unread_people(&verdicts.named),
+            self.people_without_notes(&verdicts.named),
+            self.unread_inboxes(),
             self.shrunk_lists(),
             self.unread_block_lists(),
             unread_follows(&verdicts.unread_follows),
         ];
         findings.into_iter().flatten().collect()
+    }
+
+    fn people_without_notes(&self, named: &[PersonReport]) -> Option<Finding> {
+        let is_empty = |person: &&PersonReport| {
+            person.state == PersonState::Read
+                && self.facts.is_found.get(&person.key) == Some(&false)
+        };
+        let labels: Vec<String> = named.iter().filter(is_empty).map(PersonReport::label).collect();
+        let what = format!("the relays of {} have no notes by them", enumerate(&labels));
+        let advice = "check the key, and name a relay that has the notes with --from";
+        let count = labels.len() as u64;
+        (count > 0).then(|| Finding::new(Cause::NothingShown, false, count, what, advice))
+    }
+
+    fn unread_inboxes(&self) -> Option<Finding> {
+        let why_unread = |upstream: &Upstream| {
+            let asked = &upstream.jobs.get(&Task::Collect)?.wants;
+            let wants = self.lists.people.iter().map(|person| (Topic::Mentions, *person));
+            wants.filter(|want| asked.contains(want)).find_map(|want| {
+                match upstream.reading(&want, self.settings.is_bounded()) {
+                    Reading::Failed(why) => Some(format!("{} ({why})", upstream.shown())),
+                    Reading::Done | Reading::Waiting => None,
+                }
+            })
+        };
+        let relays: Vec<String> = self.upstreams.values().filter_map(why_unread).collect();
+        let what = format!(
+            "replies and other mentions may be missing, since these inbox relays were not read \
+             completely: {}",
+            enumerate(&relays)
+        );
+        let advice = "run it again when they can be read, or remove them from the relay list";
+        let count = relays.len() as u64;
+        (count > 0).then(|| Finding::new(Cause::InboxUnread, false, count, what, advice))
     }
 
     fn shrunk_lists(&self) -> Option<Finding> {

@@ -22,7 +22,7 @@ impl Scheduler {
             progress.counts.add(&visit.progress.counts);
             progress.need_waiting += visit.progress.need_waiting;
             progress.have_waiting += visit.progress.have_waiting;
-            if visit.progress.time_left > progress.time_left {
+            if visit.progress.is_throttled() && visit.progress.time_left >= progress.time_left {
                 progress.time_left = visit.progress.time_left;
                 progress.trouble.clone_from(&visit.progress.trouble);
             }

@@ -1,7 +1,7 @@
 //! When the people's events are confirmed and restored, and what is said about those that are not.
 //!
 //! ```text
-//!   collect --> confirm, read all deletions --> clear each person whose relays were all read --> restore
+//!   collect --> confirm, reread deletions and versions --> clear each person whose relays were all read --> restore
 //! ```
 //!
 //! A collector that stays begins such a round each `audit_s`. A person stays cleared until the next

@@ -408,7 +408,7 @@ impl Comparing {
             work.transfers.insist(&need);
         }
         let down = work.transfers.fetch(&need, work.peer);
-        let up = work.transfers.send(if is_main { &have } else { &[] }, work.peer);
+        let up = work.transfers.send_or_look_up(if is_main { &have } else { &[] }, work.peer);
         if up.differs && comparison.task.rounds == 0 {
             comparison.check.iter_mut().for_each(SetCheck::note_upload);
         }

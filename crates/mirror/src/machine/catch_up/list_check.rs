@@ -52,7 +52,9 @@ impl ListCheck {
         let mut trials = Vec::new();
         for window in windows.iter().take(PIECES_MAX) {
             let filter = &window.piece.filter;
-            for list in List::all(filter) {
+            // No known relay cuts a list of kinds.
+            for list in List::all(filter).filter(|it| effort == Effort::Full || *it != List::Kinds)
+            {
                 let len = list.len(filter);
                 let mut starts = Vec::new();
                 if len > SHORT_LIST {

@@ -1,7 +1,7 @@
 //! A refusal costs only the refused part. The filters are cut until the refused kinds have windows of their own.
 //! Such a window is still asked for by a page and offered, and all others go on as before.
 
-use zeolite_client::{Refusal, Refused};
+use zeolite_client::{NextStep, Refusal, Refused, RejectedRequest};
 use zeolite_proto::Kind;
 
 use super::{CatchUp, Stage, Work};
@@ -25,7 +25,10 @@ impl CatchUp {
             Stage::Comparing(comparing) => comparing.leave(window, refused, work),
             Stage::Reading(reading) if is_note => {
                 reading.skip(&window);
-                if has_deletions(&window) {
+                // The deletions among a person's mentions are those of strangers.
+                let is_of_mentions = work.strategy.subject != Subject::Filters
+                    && window.piece.filter.authors.is_none();
+                if has_deletions(&window) && !is_of_mentions {
                     work.evidence.add(Observation::DeletionsRefused(refused.text.clone()));
                 }
                 let kinds = kinds(&window).iter().copied().collect();
@@ -55,9 +58,9 @@ impl CatchUp {
             && window.piece.role != Role::Private
             && !self.is_of_some_kinds(window, refused);
         let filters = self.scope.main_filters();
-        let known = work.peer.known_mut();
-        known.narrow(&filters, &window.piece.filter, refused)
-            || (is_worth_trials && known.narrow_by_trial(&filters, &window.piece.filter, refused))
+        let request =
+            RejectedRequest::query(&filters, &window.piece.filter).allows_trials(is_worth_trials);
+        work.peer.known_mut().take_next_step(request, refused) != NextStep::GiveUp
     }
 
     /// Whether a window has only kinds that were set apart. Gift wraps have a note of their own.

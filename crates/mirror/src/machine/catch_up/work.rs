@@ -7,7 +7,7 @@ use crate::machine::interface::{ComparisonId, Effect, ReconcileStep};
 use crate::machine::peer::Peer;
 use crate::machine::strategy::Strategy;
 use crate::machine::transfers::Transfers;
-use crate::machine::verdict::{Evidence, Observation};
+use crate::machine::verdict::Evidence;
 use crate::machine::window::Window;
 
 /// Rounds in a row in which the local side fails on events until a stage gives up.
@@ -79,7 +79,7 @@ impl LocalHealth {
             return Round::Failed;
         }
         let text = format!("it does not store or give {failures} events");
-        work.evidence.add(Observation::LocalFailed(text));
+        work.evidence.add(work.transfers.local_failure(&text));
         Round::Hopeless
     }
 }

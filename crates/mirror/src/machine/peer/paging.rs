@@ -3,6 +3,7 @@
 mod ladder;
 mod page;
 mod pager;
+mod search;
 mod skimmer;
 mod steadiness;
 
@@ -18,7 +19,7 @@ pub(in crate::machine) use self::pager::{PageOptions, Past};
 use self::skimmer::Skimmer;
 use super::probe::is_far_beyond;
 use crate::limits::Limits;
-use crate::machine::limits::PAGES_IN_FLIGHT_MAX;
+use crate::machine::limits::{FILTERS_MAX, PAGES_IN_FLIGHT_MAX};
 use crate::machine::span::Span;
 use crate::machine::window::{Item, PieceKey, Window};
 
@@ -84,6 +85,8 @@ pub(in crate::machine) struct Paging {
     readers: VecDeque<Reader>,
     /// The largest page after a refusal.
     page_events_max: Option<usize>,
+    /// The most pages in one request, after the relay has limited the rate of one with more.
+    filters_max: Option<usize>,
     /// Pages that are still to be cautious, and how often they were.
     cautious_pages: u64,
     cautions: u32,
@@ -130,7 +133,7 @@ impl Paging {
 
     pub(super) fn clear(&mut self, client: &mut Client) {
         self.pages().for_each(|(request, _)| client.close(*request));
-        *self = Self::new(&self.limits);
+        *self = Self { filters_max: self.filters_max, ..Self::new(&self.limits) };
     }
 
     fn sizes(&self, client: &Client) -> Sizes {
@@ -142,7 +145,8 @@ impl Paging {
         if self.cautious_pages > 0 {
             usual = usual.min(PAGE_EVENTS_CAUTIOUS);
         }
-        Sizes { usual: usual.min(most).min(known.flight_events_max().max(PAGE_EVENTS_MIN)), most }
+        let usual = usual.min(most).min(known.flight_events_max().max(PAGE_EVENTS_MIN));
+        Sizes { usual, most, filters: self.filters_max.unwrap_or(FILTERS_MAX) }
     }
 
     /// Asks for the next page of each window. A page waits for `room` unless `is_alone`.
@@ -213,6 +217,9 @@ impl Paging {
             Method::Skim(_) => page.span.contains(item.0.0),
         };
         if is_new {
+            if let Method::Whole(pager) = method {
+                pager.note_shown(&event);
+            }
             self.events.push_back(PageEvent::Came(event, window.piece.key));
         }
         if page.len() <= page.limit + BEYOND_LIMIT_MAX {
@@ -265,6 +272,10 @@ impl Paging {
                     self.page_events_max = None;
                     self.events.push_back(PageEvent::Refused(window.over(page.span), refused));
                 }
+            }
+            // Some relays count filters, and would never admit so many at once.
+            Ending::Again(Refusal::RateLimited) if page.filters().len() > 1 => {
+                self.filters_max = Some(page.filters().len() / 2);
             }
             // Smaller pages would only take more requests.
             Ending::Again(Refusal::RateLimited | Refusal::Crowded | Refusal::Auth) => {}

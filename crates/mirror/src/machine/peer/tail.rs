@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use zeolite_client::{
-    Asker, BACKOFF_MAX, Backoff, Client, Ending, ListLimits, LiveForm, Refusal, Refused, RequestId,
-    is_rare,
+    Asker, BACKOFF_MAX, Backoff, Client, Ending, ListLimits, LiveForm, NextStep, Refusal, Refused,
+    RejectedRequest, RequestId, is_rare,
 };
 use zeolite_proto::{Event, Filter, Timestamp};
 
@@ -225,7 +225,7 @@ impl Tail {
         } else if self.is_outdated {
             self.remake(client);
         }
-        let slots = client.known().subscriptions_max().saturating_sub(SUBSCRIPTIONS_FREE).max(1);
+        let slots = slots(client);
         let form = client.known().habits().live_form;
         let eose_max = if form == LiveForm::LimitZero { ZERO_EOSE_MAX } else { self.eose_max };
         let now = client.now();
@@ -375,7 +375,12 @@ impl Tail {
                 }
                 self.has_gap |= subscription.go_live(id, now);
             }
-            Ending::Again(_) => subscription.state = State::Closed { retry_at: now },
+            Ending::Again(kind) => {
+                subscription.state = State::Closed { retry_at: now };
+                if kind == Refusal::RateLimited {
+                    self.take_next_step(at, &Refused::new(kind, ""), client);
+                }
+            }
             Ending::Refused(refused) => self.refuse(at, refused, client),
         }
     }
@@ -392,9 +397,7 @@ impl Tail {
                 // Some relays end a subscription that asks for nothing stored right after its `EOSE`.
                 ask_for_less(client);
             }
-        } else if subscription.refusal.is_none() && self.try_another_form(at, &refused, client) {
-            return self.restart(client);
-        } else if self.divide(at, &refused, client) {
+        } else if self.take_next_step(at, &refused, client) != NextStep::GiveUp {
             return;
         }
         let subscription = &mut self.subscriptions[at];
@@ -410,54 +413,39 @@ impl Tail {
         subscription.refusal = Some(refused);
     }
 
-    /// Changes what the relay may have disliked. False if nothing is left to change.
-    fn try_another_form(&mut self, at: usize, refused: &Refused, client: &mut Client) -> bool {
-        let filters = &self.subscriptions[at].filters;
-        let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
-        let is_apart = client.known().lists().kind_rules.is_apart(&filters[0]);
-        let may_be_form = !is_apart && !refused.is_about_kinds();
-        if may_be_form && refused.is_objection() && is_zero {
-            return ask_for_less(client);
+    /// Changes a subscription that the relay has rejected, or all of them.
+    fn take_next_step(&mut self, at: usize, refused: &Refused, client: &mut Client) -> NextStep {
+        let subscription = &self.subscriptions[at];
+        let request = RejectedRequest::subscription(&self.filters, &subscription.filters)
+            .is_retry(subscription.refusal.is_some())
+            .is_logged_in(client.login().is_accepted())
+            .has_spare_slot(self.subscriptions.len() < slots(client));
+        let step = client.known_mut().take_next_step(request, refused);
+        match step {
+            NextStep::GiveUp => {}
+            NextStep::Divide => self.divide(at, client.now()),
+            NextStep::PackFewerFilters => {
+                self.halvings += 1;
+                self.restart(client);
+            }
+            _ => self.restart(client),
         }
-        let known = client.known_mut();
-        if filters.iter().any(|filter| known.set_kinds_apart(filter, refused)) {
-            return true;
-        }
-        let may_be_number =
-            (may_be_form && refused.is_objection()) || refused.kind == Refusal::TooLarge;
-        if may_be_number && filters.len() > 1 {
-            self.halvings += 1;
-            return true;
-        }
-        let has_kinds = filters.iter().any(|filter| filter.kinds.is_some());
-        if refused.may_be_about_kinds() && has_kinds && filters.len() > 1 {
-            // Dividing the subscription shows which filter is meant.
-            return false;
-        }
-        let suspect = filters.iter().max_by_key(|filter| filter.value_count());
-        suspect.is_some_and(|suspect| known.narrow(&self.filters, suspect, refused))
+        step
     }
 
-    /// Makes two subscriptions of one if only some of its filters may be refused. A login gives access to
-    /// private kinds only in the filters that name its key.
-    fn divide(&mut self, at: usize, refused: &Refused, client: &Client) -> bool {
-        let filters = &self.subscriptions[at].filters;
-        let first = &filters[0];
-        let may_differ = if private_part(first).as_ref() == Some(first) {
-            client.login().is_accepted()
-        } else {
-            !client.known().lists().kind_rules.is_apart(first)
-        };
-        if !may_differ || filters.len() == 1 || !refused.may_be_about_kinds() {
-            return false;
-        }
+    fn divide(&mut self, at: usize, now: Duration) {
+        let Subscription { filters, is_overdue, refusal, .. } = &self.subscriptions[at];
+        // A catch-up may have begun without it.
+        self.has_gap |= *is_overdue || refusal.is_some();
         let halves = filters.chunks(filters.len().div_ceil(2));
-        let halves: Vec<_> =
-            halves.map(|half| Subscription::new(half.to_vec(), client.now())).collect();
-        self.has_gap |= self.subscriptions[at].is_overdue;
+        let halves: Vec<_> = halves.map(|half| Subscription::new(half.to_vec(), now)).collect();
         self.subscriptions.splice(at..=at, halves);
-        true
     }
+}
+
+/// How many subscriptions may be live.
+fn slots(client: &Client) -> usize {
+    client.known().subscriptions_max().saturating_sub(SUBSCRIPTIONS_FREE).max(1)
 }
 
 /// Goes on to the next way of asking for no stored events. False if there is none.

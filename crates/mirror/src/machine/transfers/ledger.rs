@@ -26,6 +26,9 @@ const ACCEPTED_MAX: u8 = 2;
 /// Withheld ids that each catch-up asks for. While they stay withheld, the answer is a bare `EOSE`.
 const WITHHELD_SAMPLE: usize = 50;
 
+/// The latest uploads that are remembered. One of them is asked for, but some may be hidden or deleted.
+const LATEST_UPLOADS: usize = 4;
+
 /// Why an event is on one side only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::machine) enum Mark {
@@ -60,6 +63,10 @@ pub(in crate::machine) struct Ledger {
     doubted: HashSet<u64>,
     /// The sample outlasts the marks, since a collector's outlines do too.
     pub withheld_sample: Vec<EventId>,
+    /// The latest events that an upstream without NIP-77 has accepted, the last one last, and the same as of the
+    /// start of this connection. A relay that is rolled back loses those first.
+    latest_uploads: Vec<EventId>,
+    pub uploads_before_connection: Vec<EventId>,
     /// Decides which ids get into samples.
     salt: u64,
     /// Grows whenever [`Ledger::lists`] changes.
@@ -89,6 +96,8 @@ impl Ledger {
             present: HashSet::new(),
             doubted: HashSet::new(),
             withheld_sample: Vec::new(),
+            latest_uploads: Vec::new(),
+            uploads_before_connection: Vec::new(),
             salt: 0,
             changes: 0,
             started_at: None,
@@ -139,6 +148,23 @@ impl Ledger {
     pub(super) fn note_accepted(&mut self, id: &EventId) {
         let accepted = self.recent.get(id).unwrap_or(0);
         self.recent.insert(id, accepted.saturating_add(1));
+    }
+
+    /// Has an accepted event count as explained if the upstream does not list it.
+    pub(super) fn note_sent_enough(&mut self, id: &EventId) {
+        self.recent.insert(id, ACCEPTED_MAX);
+    }
+
+    pub(super) fn note_upload(&mut self, id: EventId) {
+        self.latest_uploads.retain(|earlier| *earlier != id);
+        if self.latest_uploads.len() == LATEST_UPLOADS {
+            self.latest_uploads.remove(0);
+        }
+        self.latest_uploads.push(id);
+    }
+
+    pub(in crate::machine) fn note_connection(&mut self) {
+        self.uploads_before_connection.clone_from(&self.latest_uploads);
     }
 
     /// Whether it recently went either way.
@@ -217,6 +243,7 @@ impl Ledger {
             withheld: self.marks[Mark::Withheld as usize].to_bytes(),
             withheld_sample: self.withheld_sample.iter().flat_map(|id| id.0).collect(),
             present: self.present.iter().flat_map(|beginning| beginning.to_be_bytes()).collect(),
+            latest_uploads: self.latest_uploads.iter().flat_map(|id| id.0).collect(),
         }
     }
 
@@ -225,6 +252,8 @@ impl Ledger {
         self.marks[Mark::Withheld as usize].extend_from_bytes(&lists.withheld);
         let sample = lists.withheld_sample.as_chunks().0.iter().take(WITHHELD_SAMPLE);
         self.withheld_sample = sample.copied().map(EventId).collect();
+        let uploads = lists.latest_uploads.as_chunks().0.iter().take(LATEST_UPLOADS);
+        self.latest_uploads = uploads.copied().map(EventId).collect();
         let beginnings = lists.present.as_chunks().0.iter().take(PRESENT_IDS_MAX);
         self.present.extend(beginnings.map(|bytes| u64::from_be_bytes(*bytes)));
     }

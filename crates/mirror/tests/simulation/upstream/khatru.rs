@@ -1,8 +1,11 @@
-//! khatru at 9f99b98 on Badger or SQL, and relays made of it: the outbox of haven at 45d835f, pyramid at d15b6d9,
-//! and purplepag.es at eae8b00. That pyramid cuts its sets follows from its query, and was not seen in a run.
+//! khatru at 9f99b98 on Badger, LMDB or SQL, and relays made of it: the outbox of haven at 45d835f on LMDB,
+//! pyramid at d15b6d9, purplepag.es at eae8b00, and wot-relay. The limits of pyramid and wot-relay follow from
+//! their sources, and were not seen in a run.
+
+use std::cmp::Reverse;
 
 use serde_json::json;
-use zeolite_proto::{ClientMsg, Event, Filter, SubId, Timestamp};
+use zeolite_proto::{ClientMsg, Event, Filter, Kind, SubId, Timestamp};
 
 use super::Upstream;
 use super::profile::{Profile, Replies, StoreTexts, kinds};
@@ -13,16 +16,21 @@ const TEXTS: StoreTexts = StoreTexts {
     deleted: (false, "blocked: this event has been deleted"),
 };
 
+/// wot-relay's allowance of filters, and how many it regains at each full minute.
+const FILTERS_BURST: f64 = 30.0;
+const FILTERS_PER_MINUTE: f64 = 5.0;
+
 impl Upstream {
     pub(super) fn khatru(&mut self, profile: Profile, message: ClientMsg, out: &mut Replies) {
         match message {
             ClientMsg::Req(sub, filters) => self.khatru_query(profile, sub, filters, out),
             ClientMsg::Close(sub) => _ = self.live.remove(&sub),
             ClientMsg::Auth(login) => out.ok(&login, false, "error: failed to authenticate"),
-            ClientMsg::Event(event) if matches!(profile, Profile::Khatru | Profile::KhatruSql) => {
-                self.store_event(&event, &TEXTS, out);
+            ClientMsg::Event(event) if profile == Profile::Pyramid && self.lacks_target(&event) => {
+                self.store.publish(&event);
+                out.ok(&event, false, "blocked: nothing to delete");
             }
-            ClientMsg::Event(_) => panic!("only the reading side of {profile:?} is modelled"),
+            ClientMsg::Event(event) => self.store_event(&event, &TEXTS, out),
             ClientMsg::NegOpen(sub, filter, hex) if profile == Profile::Pyramid => {
                 let events = self.khatru_stored(profile, &filter);
                 self.begin_session(&sub, &events, 1 << 20, &hex, &mut out.0);
@@ -49,6 +57,10 @@ impl Upstream {
     ) {
         // A limit of 0 passes all policies.
         for filter in filters.iter().filter(|filter| filter.limit != Some(0)) {
+            if profile == Profile::WotRelay && !self.take_filter_allowance() {
+                self.refusals.push(self.now);
+                return out.closed(&sub, "rate-limited: there is a bug in the client");
+            }
             if let Some(text) = objection(profile, filter) {
                 return out.closed(&sub, &text);
             }
@@ -63,6 +75,31 @@ impl Upstream {
         self.serve(sub, filters, &[], out);
     }
 
+    fn lacks_target(&self, event: &Event) -> bool {
+        let is_stored = |id: &str| self.store.get(&id.parse().expect("an id")).is_some();
+        event.kind() == Kind::DELETION && !event.tag_values("e").any(is_stored)
+    }
+
+    /// Each filter counts, so a rejected request uses up what was left.
+    fn take_filter_allowance(&mut self) -> bool {
+        let before = std::mem::replace(&mut self.rate.at, self.now);
+        let minutes = self.now.as_secs() / 60 - before.as_secs() / 60;
+        self.rate.used = (self.rate.used - minutes as f64 * FILTERS_PER_MINUTE).max(0.0);
+        let is_left = self.rate.used < FILTERS_BURST;
+        self.rate.used += f64::from(is_left);
+        is_left
+    }
+
+    /// LMDB's index of `p` tags is ordered by kind and then by time.
+    fn mentions_of_any_kind(&self, filter: &Filter, limit: u64) -> Vec<Event> {
+        let timeless = Filter { since: None, until: None, ..filter.clone() };
+        let mut events = self.newest(&timeless, u64::MAX);
+        events.sort_by_key(|event| Reverse(event.kind()));
+        let recent =
+            events.into_iter().take_while(|event| Some(event.created_at()) >= filter.since);
+        recent.take(limit as usize).collect()
+    }
+
     fn khatru_stored(&self, profile: Profile, filter: &Filter) -> Vec<Event> {
         let mut filter = filter.clone();
         let limit = match (profile, filter.limit) {
@@ -75,6 +112,13 @@ impl Upstream {
         };
         if profile == Profile::Pyramid {
             filter.until.take_if(|until| *until == Timestamp(0));
+        }
+        let has_mentions = filter.tags.iter().any(|tag| tag.letter == b'p');
+        if matches!(profile, Profile::Haven | Profile::Pyramid)
+            && has_mentions
+            && filter.kinds.is_none()
+        {
+            return self.mentions_of_any_kind(&filter, limit);
         }
         self.newest(&filter, limit)
     }

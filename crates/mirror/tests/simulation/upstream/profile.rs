@@ -24,6 +24,8 @@ pub(crate) enum Profile {
     Haven,
     Pyramid,
     PurplePages,
+    /// Allows 30 filters, and then 5 a minute.
+    WotRelay,
     NostrRsRelay,
     Nostream,
     Chorus,
@@ -79,7 +81,9 @@ impl Profile {
             Self::Strfry | Self::Strfry111 | Self::StrfryValidating(_) | Self::Nosfry => {
                 (131_072, Some(131_072))
             }
-            Self::Khatru | Self::KhatruSql | Self::Haven | Self::PurplePages => (512_000, None),
+            Self::Khatru | Self::KhatruSql | Self::Haven | Self::PurplePages | Self::WotRelay => {
+                (512_000, None)
+            }
             Self::Pyramid => (512_000, Some(10_000)),
             Self::NostrRsRelay => (262_144, None),
             Self::Nostream | Self::Rnostr => (524_288, Some(524_288)),
@@ -215,7 +219,8 @@ impl Upstream {
             | Profile::KhatruSql
             | Profile::Haven
             | Profile::Pyramid
-            | Profile::PurplePages => self.khatru(profile, message, &mut out),
+            | Profile::PurplePages
+            | Profile::WotRelay => self.khatru(profile, message, &mut out),
             Profile::NostrRsRelay => self.nostr_rs_relay(message, &mut out),
             Profile::Nostream => self.nostream(message, &mut out),
             Profile::Chorus | Profile::ChorusNegentropy => self.chorus(message, &mut out),
@@ -228,10 +233,11 @@ impl Upstream {
             }
             Profile::NostrRelayPy => self.nostr_relay_py(message, &mut out),
         }
-        // One lane keeps the order.
+        // One lane keeps the order. haven handles each event by itself.
         for reaction in &mut out.0 {
-            if let Reaction::Send { lane, .. } = reaction {
-                lane.clear();
+            if let Reaction::Send { lane, text } = reaction {
+                let may_overtake = profile == Profile::Haven && text.starts_with(r#"["OK""#);
+                *lane = if may_overtake { text.clone() } else { String::new() };
             }
         }
         out.0

@@ -1,9 +1,9 @@
-//! The rules by which a relay refuses events. They apply before those of any profile.
+//! The rules by which a relay refuses events, and the waits that it names. They apply before those of any profile.
 
 use std::time::Duration;
 
 use serde_json::json;
-use zeolite_proto::Event;
+use zeolite_proto::{ClientMsg, Event};
 
 use super::{Reaction, Upstream};
 use crate::simulator::WALL;
@@ -37,11 +37,26 @@ impl EventRate {
 }
 
 impl Upstream {
+    /// `None` once the wait is over.
+    pub(super) fn name_wait(&mut self, message: &ClientMsg) -> Option<Reaction> {
+        let wait = self.behaviour.names_wait?.checked_sub(self.now)?;
+        let (text, wait_ms) = ("rate-limited: wait", (wait.as_millis() + 1).to_string());
+        let answer = match message {
+            ClientMsg::Event(event) => json!(["OK", event.id(), false, text, wait_ms]),
+            ClientMsg::Req(sub, _) => json!(["CLOSED", sub.as_str(), text, wait_ms]),
+            _ => return None,
+        };
+        self.refusals.push(self.now);
+        Some(Reaction::Send { lane: String::new(), text: answer.to_string() })
+    }
+
     /// `None` if the event passes.
     pub(super) fn refuse_write(&mut self, event: &Event) -> Option<Vec<Reaction>> {
         let created_at = event.created_at().0;
         let refusal = if self.exceeds_event_rate() {
             Some("rate-limited: slow down".to_owned())
+        } else if self.behaviour.needs_login.contains(&event.id()) && !self.is_logged_in {
+            Some("auth-required: publishing this event requires authentication".to_owned())
         } else if self.behaviour.is_paid {
             Some("blocked: pubkey not admitted".to_owned())
         } else if WALL.saturating_sub(created_at) > self.behaviour.age_max_s {

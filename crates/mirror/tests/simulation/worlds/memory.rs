@@ -107,15 +107,19 @@ fn private_kinds_come_once_strfry_serves_them_also_with_the_record_of_an_older_p
 }
 
 #[test]
-fn run_with_nothing_new_reads_six_events_by_pages_in_one_direction_or_both() {
-    for dir in [Direction::Down, Direction::Both] {
+fn run_with_nothing_new_reads_six_events_by_pages_and_one_more_for_both_directions() {
+    for (dir, served) in [(Direction::Down, 6), (Direction::Both, 7)] {
         let settings = Settings { dir, mode: Mode::Req, ..once() };
         let rng = &mut TestRng::seed_from_u64(4);
         let mut simulator =
             mirror(settings.clone(), Profile::Strfry.behaviour(), &history(100, 10, &[1]), rng);
         simulator.end();
         simulator.restart(settings, SECOND);
-        assert_eq!((simulator.end(), simulator.upstream.served), (End::Converged, 6), "{dir:?}");
+        assert_eq!(
+            (simulator.end(), simulator.upstream.served),
+            (End::Converged, served),
+            "{dir:?}"
+        );
     }
 }
 
@@ -129,7 +133,9 @@ fn uploaded_events_that_the_relay_hides_are_not_taken_for_lost() {
     assert_eq!((simulator.end(), simulator.counts().sent), (End::Converged, 200));
     for _ in 0..10 {
         simulator.restart(settings.clone(), SECOND);
-        assert_eq!((simulator.end(), simulator.upstream.served), (End::Converged, 1));
+        assert_eq!(simulator.end(), End::Converged);
+        // One event of each sample: the latest uploads, the newest events and random ones.
+        assert!((1..=3).contains(&simulator.upstream.served), "{}", simulator.upstream.served);
         assert!(simulator.counts().sent < 16);
     }
 }

@@ -10,9 +10,6 @@
 
 use crate::machine::span::Span;
 
-/// The first step down, in seconds. Each is twice the one before.
-const FIRST_DEPTH_S: u64 = 4;
-
 /// Pages in the search above the first visible event.
 const FINE_STEPS_MAX: u64 = 128;
 
@@ -45,10 +42,13 @@ pub(super) struct Ladder {
 }
 
 impl Ladder {
-    /// A search in `span`, from whose end a page was empty. `None` if the span is too short for one.
-    pub(super) fn new(span: Span) -> Option<Self> {
-        let depths = std::iter::successors(Some(FIRST_DEPTH_S), |depth| depth.checked_mul(2));
-        let depths = depths.take_while(|depth| *depth < span.until - span.since);
+    /// A search in `span`, from whose end a page was empty, at these ascending depths in seconds. `None` if there
+    /// are none, or the span is too short.
+    pub(super) fn new(span: Span, depths: Vec<u64>) -> Option<Self> {
+        if depths.is_empty() {
+            return None;
+        }
+        let depths = depths.into_iter().take_while(|depth| *depth < span.until - span.since);
         let mut rungs: Vec<u64> = depths.map(|depth| span.until - depth).collect();
         // A page from there shows what lies below the span, and bisection what lies just above that.
         rungs.extend(Some(span.since).filter(|since| (1..span.until).contains(since)));

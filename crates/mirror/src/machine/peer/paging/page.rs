@@ -6,7 +6,6 @@ use zeolite_client::Bounds;
 use zeolite_proto::limits::CREATED_AT_MAX;
 use zeolite_proto::{EoseHint, Filter, Timestamp};
 
-use crate::machine::limits::FILTERS_MAX;
 use crate::machine::span::Span;
 use crate::machine::window::Item;
 
@@ -43,6 +42,8 @@ pub(super) struct Sizes {
     pub usual: usize,
     /// What may be tried where a usual page is not enough.
     pub most: usize,
+    /// Pages in one request.
+    pub filters: usize,
 }
 
 /// A request for the newest events of a span.
@@ -86,10 +87,11 @@ impl Page {
     pub(super) fn with_further(
         mut self,
         untils: impl Iterator<Item = u64>,
+        filters_max: usize,
         bytes_max: usize,
     ) -> Self {
         let first = self.filters[0].clone();
-        let filters_max = FILTERS_MAX.min(bytes_max / (first.to_string().len() + 32));
+        let filters_max = filters_max.min(bytes_max / (first.to_string().len() + 32));
         let further = untils.map(|until| first.clone().until(Timestamp(until.max(1))));
         self.filters.extend(further.take(filters_max.saturating_sub(1)));
         self

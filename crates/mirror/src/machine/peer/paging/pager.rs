@@ -14,10 +14,11 @@
 use std::collections::HashSet;
 
 use zeolite_client::{Bounds, Knowledge};
-use zeolite_proto::{EoseHint, Filter, Timestamp};
+use zeolite_proto::{EoseHint, Event, Filter, Timestamp};
 
 use super::ladder::{Climb, Ladder};
 use super::page::{Flaw, Page, Report, Sizes};
+use super::search::{Search, Shown, narrower};
 use super::steadiness::Steadiness;
 use crate::machine::span::Span;
 use crate::machine::window::{Item, Window};
@@ -47,9 +48,6 @@ const PAGES_KEPT: u64 = 8;
 /// takes a large limit only for less than two hours.
 const SHORT_SPAN_S: u64 = 7_000;
 const FAILURES_BEFORE_SHORT_SPAN: u32 = 2;
-
-/// Kinds that most relays hold, for a filter that is narrower than one without kinds.
-const COMMON_KINDS: [u16; 8] = [0, 1, 3, 6, 7, 9735, 10_002, 30_023];
 
 /// What is known of a window before it is read.
 #[derive(Clone, Copy, Debug, Default)]
@@ -121,7 +119,7 @@ pub(super) struct Pager {
     failures: u32,
     /// A page was asked for as if its bounds were inclusive.
     trusts_bounds: bool,
-    has_narrow_events: bool,
+    shown: Shown,
 }
 
 impl Pager {
@@ -145,7 +143,7 @@ impl Pager {
             stalls: 0,
             failures: 0,
             trusts_bounds: false,
-            has_narrow_events: false,
+            shown: Shown::default(),
         }
     }
 
@@ -156,6 +154,10 @@ impl Pager {
     /// Whether an event of a page is wanted, and has not just come.
     pub(super) fn is_new(&self, item: &Item) -> bool {
         (self.since()..=self.reported).contains(&item.0.0) && !self.known.contains(item)
+    }
+
+    pub(super) fn note_shown(&mut self, event: &Event) {
+        self.shown.add(event);
     }
 
     /// The next request; `None` at the end.
@@ -186,12 +188,12 @@ impl Pager {
                 let open = if is_bare { open.max(2) } else { open };
                 Page::new(filter, Span { since: open, until: self.until }, limit, bounds)
             }
-            Step::Ladder(ladder) => page(filter, open, ladder.until(), sizes.usual)
-                .with_further(ladder.further(), known.request_bytes_max()),
-            Step::Narrow if filter.kinds.is_none() => {
-                page(&filter.clone().kinds(COMMON_KINDS), since, self.reported, 2)
-            }
-            Step::Narrow => page(filter, since, self.reported, 2),
+            Step::Ladder(ladder) => page(filter, open, ladder.until(), sizes.usual).with_further(
+                ladder.further(),
+                sizes.filters,
+                known.request_bytes_max(),
+            ),
+            Step::Narrow => page(&narrower(filter), since, self.reported, 2),
             Step::Done => return None,
         })
     }
@@ -412,7 +414,7 @@ impl Pager {
         &mut self,
         page: &Page,
         sizes: Sizes,
-        known: &Knowledge,
+        known: &mut Knowledge,
         out: &mut Vec<Report>,
     ) {
         let may_be_cut = page.is_full() || page.len() >= known.largest_answer();
@@ -429,6 +431,8 @@ impl Pager {
             && !known.habits().hides_events
         {
             self.finish(out);
+        } else if edge == 0 && self.is_glance(known) {
+            self.take_climb(Climb::Bottom, known, out);
         } else if edge == 0 {
             self.step = Step::Below { edge };
         } else if is_page && was_wide && may_be_cut {
@@ -495,12 +499,29 @@ impl Pager {
             self.step = Step::Page;
             return self.take_page(page, sizes, known, out);
         }
-        let is_thorough = self.options.is_thorough || known.habits().hides_events;
+        let search = self.search(known, wall);
         let rest = Span::new(self.since(), self.cursor.min(wall.0));
-        match rest.filter(|_| is_thorough && page.hint != EoseHint::Finish).and_then(Ladder::new) {
+        let rest = rest.filter(|_| page.hint != EoseHint::Finish);
+        match rest.and_then(|rest| Ladder::new(rest, search.depths())) {
             Some(ladder) => self.step = Step::Ladder(ladder),
             None => self.take_climb(Climb::Bottom, known, out),
         }
+    }
+
+    fn search(&self, known: &Knowledge, wall: Timestamp) -> Search {
+        if known.habits().hides_events {
+            Search::Full
+        } else if self.options.is_thorough {
+            Search::of(&self.window, &self.shown, wall)
+        } else {
+            Search::None
+        }
+    }
+
+    /// Whether the narrower filter follows an empty first page at once. [`Step::Below`] would repeat that page.
+    fn is_glance(&self, known: &Knowledge) -> bool {
+        let is_whole = self.is_blank() && self.window.span == Span::ALL;
+        is_whole && self.options.is_thorough && self.search(known, Timestamp(0)) == Search::None
     }
 
     fn take_climb(&mut self, climb: Climb, known: &mut Knowledge, out: &mut Vec<Report>) {
@@ -531,7 +552,7 @@ impl Pager {
     fn take_narrow(&mut self, has_events: bool, out: &mut Vec<Report>) {
         if !has_events {
             self.finish(out);
-        } else if std::mem::replace(&mut self.has_narrow_events, true) {
+        } else if std::mem::replace(&mut self.shown.has_narrow_events, true) {
             self.give_up(Flaw::OnlyNarrow, out);
         } else {
             self.resume_at(self.reported);

@@ -1,0 +1,256 @@
+//! `Db::sync` with the simulated relays, over real sockets. Once it is live, a synced feed shows the rows that
+//! its filter selects from the relay's events, or the sync reports why not.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures_util::{SinkExt, StreamExt};
+use parking_lot::Mutex;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_tungstenite::tungstenite::Message;
+use zeolite_db::{Db, Durability, Error, Options, SyncHandle};
+use zeolite_proto::{Event, Filter, PubKey};
+use zeolite_testkit::{Factory, PATIENCE, TestRng, eventually, now, run_seeds};
+
+use crate::store::parse;
+use crate::upstream::{Profile, Reaction, Upstream};
+use crate::upstream_behaviour::Behaviour;
+
+/// A simulated relay that serves one WebSocket connection at a time.
+struct Relay {
+    runtime: Runtime,
+    url: String,
+    state: Arc<Mutex<State>>,
+}
+
+struct State {
+    upstream: Upstream,
+    outbox: Option<mpsc::UnboundedSender<Reaction>>,
+}
+
+impl State {
+    fn react(&self, reactions: Vec<Reaction>) {
+        if let Some(outbox) = &self.outbox {
+            reactions.into_iter().for_each(|reaction| _ = outbox.send(reaction));
+        }
+    }
+}
+
+impl Relay {
+    fn start(behaviour: Behaviour, events: &[Event]) -> Self {
+        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime = runtime.expect("a runtime");
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port");
+        let url = format!("ws://{}", listener.local_addr().expect("an address"));
+        let state =
+            Arc::new(Mutex::new(State { upstream: Upstream::new(behaviour), outbox: None }));
+        let shared = Arc::clone(&state);
+        runtime.spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                tokio::spawn(serve(socket, Arc::clone(&shared)));
+            }
+        });
+        let relay = Self { runtime, url, state };
+        relay.publish(events);
+        relay
+    }
+
+    fn publish(&self, events: &[Event]) {
+        let mut state = self.state.lock();
+        for event in events {
+            let reactions = state.upstream.publish(event);
+            state.react(reactions);
+        }
+    }
+
+    /// The rows that a filter selects from its events.
+    fn rows(&self, filter: &Filter) -> Vec<Event> {
+        let all = Filter { limit: None, ..filter.clone() };
+        let mut rows = self.state.lock().upstream.store.query(&all);
+        rows.sort_by_key(|event| (Reverse(event.created_at()), event.id()));
+        rows.truncate(filter.limit.map_or(usize::MAX, |limit| limit as usize));
+        rows
+    }
+
+    fn wait_until_live(&self, sync: &SyncHandle) -> Result<(), Error> {
+        let waited =
+            self.runtime.block_on(async { timeout(PATIENCE, sync.wait_until_live()).await });
+        waited.unwrap_or_else(|_| panic!("not live: {:#?}", sync.progress()))
+    }
+}
+
+async fn serve(socket: TcpStream, state: Arc<Mutex<State>>) {
+    socket.set_nodelay(true).expect("a socket");
+    // The request for the information document is no upgrade.
+    let Ok(mut socket) = tokio_tungstenite::accept_async(socket).await else { return };
+    let (outbox, mut reactions) = mpsc::unbounded_channel();
+    let (start, mut rng) = (Instant::now(), TestRng::seed_from_u64(0));
+    {
+        let mut state = state.lock();
+        state.outbox = Some(outbox);
+        let greeting = state.upstream.connect();
+        state.react(greeting);
+    }
+    loop {
+        tokio::select! {
+            biased;
+            reaction = reactions.recv() => {
+                let Some(Reaction::Send { text, .. }) = reaction else { return };
+                _ = socket.send(Message::text(text)).await;
+            }
+            message = socket.next() => match message {
+                Some(Ok(Message::Text(text))) => {
+                    let mut state = state.lock();
+                    let answers = state.upstream.take(&text, start.elapsed(), &mut rng);
+                    state.react(answers);
+                }
+                Some(Ok(_)) => {}
+                _ => return,
+            },
+        }
+    }
+}
+
+fn open(options: Options) -> (tempfile::TempDir, Db) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let db = Db::open_with(&dir, options.durability(Durability::Fast)).expect("a database");
+    (dir, db)
+}
+
+fn key(author: usize) -> PubKey {
+    Factory::new(1).pubkey(author).parse().expect("a key")
+}
+
+/// Signed notes with these ages in seconds.
+fn notes(author: usize, ages: impl IntoIterator<Item = u64>) -> Vec<Event> {
+    let (mut factory, now) = (Factory::new(1), now());
+    let note = |(at, age): (usize, u64)| parse(&factory.note(author, now - age, &at.to_string()));
+    ages.into_iter().enumerate().map(note).collect()
+}
+
+fn deletion(author: usize, target: &Event) -> Event {
+    let mut factory = Factory::new(1);
+    parse(&factory.draft(author).kind(5).at(now()).tag(&["e", &target.id().to_string()]).build())
+}
+
+#[test]
+fn feed_is_filled_beyond_the_relays_cap() {
+    let relay = Relay::start(Profile::Strfry.behaviour(), &notes(0, 100..1_300));
+    let (_dir, db) = open(Options::new());
+    let filter = Filter::new().kinds([1]).limit(1_000);
+    let sync = db.sync(&relay.url, &filter).unwrap();
+    relay.wait_until_live(&sync).unwrap();
+    assert!(db.query(Filter::new()).unwrap() == relay.rows(&filter));
+}
+
+#[test]
+fn page_of_a_quiet_person_is_filled_after_an_eviction() {
+    let day = 86_400;
+    let relay = Relay::start(Behaviour::without_negentropy(), &notes(1, 10 * day..10 * day + 5));
+    for limit in [Some(50), None] {
+        let (_dir, db) = open(Options::new().bytes_max(20_000));
+        let filter = Filter { limit, ..Filter::new().authors([key(1)]) };
+        // The second time, the first sync has left a record.
+        for round in 1..=2 {
+            db.insert_all(notes(round + 1, 0..150)).unwrap();
+            assert_eq!(db.count(&filter).unwrap(), 0);
+            let sync = db.sync(&relay.url, &filter).unwrap();
+            relay.wait_until_live(&sync).unwrap();
+            db.insert_all(notes(round + 3, 0..150)).unwrap();
+            assert_eq!(db.query(&filter).unwrap(), relay.rows(&filter), "{filter}");
+            drop(sync);
+        }
+    }
+}
+
+#[test]
+fn rejected_filter_is_an_error_and_not_live() {
+    let refusing = Behaviour { refuses_empty_filter: true, ..Behaviour::default() };
+    let private = Behaviour { requires_login: true, ..Behaviour::default() };
+    for (behaviour, filter, words) in [
+        (private, Filter::new().kinds([1]), "who are you?"),
+        (Profile::StrfryValidating(&[1]).behaviour(), Filter::new().kinds([6]), "not allowed"),
+        (refusing, Filter::new(), "no empty filters"),
+    ] {
+        let relay = Relay::start(behaviour, &notes(0, 0..3));
+        let (_dir, db) = open(Options::new());
+        let sync = db.sync(&relay.url, &filter).unwrap();
+        match relay.wait_until_live(&sync) {
+            Err(error) => assert!(error.to_string().contains(words) && !sync.is_live(), "{error}"),
+            // Another form of the filter may be served.
+            Ok(()) => assert!(!relay.rows(&filter).is_empty() && db.count(&filter).unwrap() == 3),
+        }
+    }
+}
+
+/// Relays that answer at once, and serve clients without a login.
+const PROFILES: [Profile; 11] = [
+    Profile::Strfry,
+    Profile::Strfry111,
+    Profile::Khatru,
+    Profile::KhatruSql,
+    Profile::Haven,
+    Profile::Pyramid,
+    Profile::PurplePages,
+    Profile::ChorusNegentropy,
+    Profile::Rnostr,
+    Profile::NostrSdk,
+    Profile::NostrRelayCore,
+];
+
+fn draw_behaviour(rng: &mut TestRng) -> Behaviour {
+    let plain = if rng.random() { Behaviour::default() } else { Behaviour::without_negentropy() };
+    match rng.random_range(0..4) {
+        0 => Behaviour { results_max: *[7, 20].choose(rng).expect("two"), ..plain },
+        1 => Behaviour { ignores_limit: rng.random(), authors_max: 1, ..plain },
+        _ => PROFILES.choose(rng).expect("some").behaviour(),
+    }
+}
+
+#[test]
+fn synced_feed_shows_the_rows_of_the_relay() {
+    run_seeds("synced_feed_shows_the_rows_of_the_relay", 6, |rng| {
+        let age_max = *[100, 10_000_000].choose(rng).expect("two");
+        let mut events = Vec::new();
+        for author in 0..3 {
+            let count = *[0, 2, 25].choose(rng).expect("three");
+            events.extend(notes(author, (0..count).map(|_| rng.random_range(0..age_max))));
+        }
+        let behaviour = draw_behaviour(rng);
+        let world = format!("{:?} {}", behaviour.profile, behaviour.faults());
+        let relay = Relay::start(behaviour, &events);
+        let authors = rng.random_range(1..=3);
+        let limit = *[None, Some(1), Some(5), Some(30), Some(200)].choose(rng).expect("five");
+        let filter = Filter { limit, ..Filter::new().kinds([1]).authors((0..authors).map(key)) };
+
+        let is_bounded = rng.random_ratio(1, 4);
+        let (_dir, db) = open(Options::new().bytes_max(is_bounded.then_some(60_000)));
+        db.insert_all(events.iter().filter(|_| rng.random_ratio(1, 5))).unwrap();
+        db.insert_all(notes(9, 0..if is_bounded { 300 } else { 0 })).unwrap();
+        let feed = db.live(&filter).unwrap();
+        let sync = db.sync(&relay.url, feed.filters()).unwrap();
+        relay.wait_until_live(&sync).unwrap_or_else(|error| panic!("{error}: {world}"));
+        assert_eq!(feed.events(), relay.rows(&filter), "{filter}: {world}");
+
+        for _ in 0..2 {
+            let rows = relay.rows(&filter);
+            let change = match rows.choose(rng).filter(|_| rng.random()) {
+                Some(row) => {
+                    let author = (0..3).find(|author| key(*author) == row.pubkey());
+                    vec![deletion(author.expect("an author"), row)]
+                }
+                None => notes(0, [rng.random_range(0..2 * age_max)]),
+            };
+            relay.publish(&change);
+            eventually(&format!("the feed follows {change:?} of {filter}: {world}"), || {
+                sync.is_live() && feed.events() == relay.rows(&filter)
+            });
+        }
+    });
+}
