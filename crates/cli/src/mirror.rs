@@ -17,7 +17,8 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::{
-    Budget, Connector, LocalStore, Mirror, Pool, Proxy, RelayAddress, Settings, Summary, Target,
+    Budget, Connector, End, LocalStore, Mirror, Pool, Proxy, RelayAddress, Settings, Summary,
+    Target,
 };
 use zeolite_relay::Monitor;
 use zeolite_relay::config::Config;
@@ -255,8 +256,12 @@ struct Ended {
 impl Ended {
     fn report(self) -> anyhow::Result<Exit> {
         self.reporter.finish(&self.outcome)?;
-        if !self.outcome.is_success() {
-            bail!("{}", self.outcome.end());
+        match self.outcome.end() {
+            end if end.is_success() => {}
+            End::Incomplete(_) if self.reporter.has_text_summary() => {
+                bail!("incomplete; see above")
+            }
+            end => bail!("{end}"),
         }
         Ok(if self.was_interrupted { Exit::Interrupted } else { Exit::Done })
     }

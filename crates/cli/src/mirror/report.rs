@@ -168,6 +168,10 @@ impl Reporter {
         }
     }
 
+    pub(super) fn has_text_summary(&self) -> bool {
+        !matches!(self.form, Form::Json)
+    }
+
     pub(super) fn finish(&self, outcome: &RunOutcome) -> anyhow::Result<()> {
         if let Form::Json = self.form {
             return terminal::print(json::summary(outcome, self.seconds()));

@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::collector::{Collector, entry, from};
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::people::{ALICE, People};
-use crate::upstream::{Upstream, dead_server};
+use crate::upstream::{Fault, Upstream, dead_server};
 
 #[test]
 fn run_ends_with_what_was_found_where_and_lists_the_dead() {
@@ -106,4 +106,31 @@ fn wrong_usage_says_what_to_do_and_does_nothing() {
         assert!(!ran.stderr.contains(&nsec[5..20]), "{ran:?}");
     }
     assert!(server.log().is_empty() && !collector.0.path("db").exists());
+}
+
+#[test]
+fn summary_begins_with_one_true_verdict_and_gives_each_cause_once() {
+    let summary = |fault, notes, flags: &str| {
+        let mut people = People::new();
+        let home = Upstream::with(fault, "");
+        home.hold(&people.notes(ALICE, notes));
+        let index = Upstream::holding(&[people.relay_list(ALICE, &[&home])]);
+        let line = format!("--db db --once {} {flags}", people.alice_from(&index.url));
+        let ran = Collector::new().line(&line);
+        let (_, summary) = ran.stderr.split_once("\npeople: ").expect(&ran.stderr);
+        let (verdict, rest) = summary.split_once('\n').expect(&ran.stderr);
+        assert!(rest.starts_with("You: "), "{}", ran.stderr);
+        (verdict.to_owned(), rest.to_owned())
+    };
+    assert_eq!(summary(Fault::None, 3, "").0, "converged");
+    assert_eq!(summary(Fault::None, 0, "").0, "finished, but found no notes");
+    for flags in ["", "--verbose"] {
+        let (verdict, rest) = summary(Fault::RefusesTags, 3, flags);
+        assert_eq!(verdict, "finished, but your inbox was not read completely");
+        assert_eq!(rest.matches("mentions are private").count(), 1, "{rest}");
+
+        let (verdict, rest) = summary(Fault::RefusesAll, 3, &format!("--restore {flags}"));
+        assert_eq!(verdict, "incomplete");
+        assert_eq!(rest.matches("not today").count(), 1, "{rest}");
+    }
 }

@@ -44,8 +44,8 @@ fn notice_before_an_empty_answer_splits_the_filter_or_is_quoted() {
 fn incomplete_mirror_says_what_is_missing_why_and_what_to_try() {
     let behaviour = Behaviour { ignores_until: true, ..Behaviour::without_negentropy() };
     let upstream = upstream(behaviour, &notes(83, BASE, 712));
-    let what =
-        format!("events created until {} may be missing: the upstream ignores `until`", BASE + 212);
+    let until = jiff::Timestamp::from_second(BASE as i64 + 212).unwrap();
+    let what = format!("events created until {until} may be missing: the upstream ignores `until`");
     let ran = Mirror::new().0.run(&format!("--once --db db --from {}", upstream.url));
     assert_eq!((ran.code, ran.count("stored")), (1, 500), "{ran:?}");
     assert!(

@@ -19,10 +19,12 @@ const FAILURES_MAX: usize = 3;
 const ADVICE_MAX: usize = 2;
 
 /// The notes that the user can act on, the most urgent first. The others are about strangers' relays.
-const URGENT_CAUSES: [Cause; 7] = [
+const URGENT_CAUSES: [Cause; 9] = [
     Cause::ShrunkList,
     Cause::HeldBack,
     Cause::UncheckedVersions,
+    Cause::NothingShown,
+    Cause::InboxUnread,
     Cause::BlockListUnread,
     Cause::RefusedHere,
     Cause::NoDeletions,

@@ -1,9 +1,12 @@
 //! The lines of progress and the summary, for people.
 
-use zeolite_mirror::{Collection, End, Finding, Progress, Summary};
+use zeolite_mirror::{
+    Cause, Collection, End, Finding, Progress, Summary, UpstreamReport, UpstreamState,
+};
 
+use super::collection::{self, counted};
+use super::moved;
 use super::people::{self, Detail};
-use super::{collection, moved};
 use crate::commands::restore_lines::time_left;
 use crate::mirror::outcome::{MirrorOutcome, RunOutcome};
 
@@ -44,8 +47,23 @@ pub(super) fn summary(outcome: &RunOutcome, seconds: f64, detail: Detail) -> Str
     let mut lines = Vec::new();
     let mut findings = Vec::new();
     let mut is_short = false;
+    if has_several {
+        let verdicts: Vec<String> = outcome.mirrors.iter().map(verdict).collect();
+        let failed = outcome.mirrors.iter().filter(|it| !it.summary.end.is_success()).count();
+        let verdict = match &verdicts[..] {
+            _ if failed > 0 => format!("incomplete: {failed} of {} mirrors failed", verdicts.len()),
+            [first, others @ ..] if others.iter().all(|other| other == first) => first.clone(),
+            _ => "finished".to_owned(),
+        };
+        lines.push(format!("all {} mirrors: {verdict}", verdicts.len()));
+    }
     for mirror in &outcome.mirrors {
-        let MirrorOutcome { settings, summary, .. } = mirror;
+        let settings = &mirror.settings;
+        lines.push(if has_several || settings.is_collector() {
+            format!("{}: {}", settings.name, verdict(mirror))
+        } else {
+            format!("{}: {}", settings.url, verdict(mirror))
+        });
         if let Some(collection) = mirror.collection().filter(|_| !settings.people.is_empty()) {
             lines.extend(people::verdicts(collection, detail));
             if detail == Detail::Short {
@@ -54,18 +72,9 @@ pub(super) fn summary(outcome: &RunOutcome, seconds: f64, detail: Detail) -> Str
                 continue;
             }
         }
-        lines.push(if has_several || settings.is_collector() {
-            format!("{}: {}", settings.name, one_line(&summary.end.to_string()))
-        } else {
-            format!("{}: {}", settings.url, summary.end)
-        });
         lines.extend(count_rows(mirror));
         let prefix = if has_several { format!("{}: ", settings.name) } else { String::new() };
         findings.extend(mirror.findings().iter().map(|it| prefix.clone() + &finding(it)));
-    }
-    if has_several {
-        let end = one_line(&outcome.end().to_string());
-        lines.push(format!("all {} mirrors: {end}", outcome.mirrors.len()));
     }
     if !is_short {
         let moved: u64 = outcome.mirrors.iter().map(|mirror| moved(&mirror.summary.counts)).sum();
@@ -75,21 +84,62 @@ pub(super) fn summary(outcome: &RunOutcome, seconds: f64, detail: Detail) -> Str
         );
     }
     lines.extend(findings);
+    let upstreams: Vec<_> = outcome.mirrors.iter().flat_map(MirrorOutcome::upstreams).collect();
+    without_repeated_causes(&lines.join("\n"), &upstreams)
+}
+
+/// "converged" only if there is nothing more to fetch, and the copy has what it was made for.
+fn verdict(mirror: &MirrorOutcome) -> String {
+    let has = |cause| mirror.findings().iter().any(|finding| finding.cause == cause);
+    let behind = mirror.collection().map_or(0, |it| it.count(UpstreamState::Behind));
+    match &mirror.summary.end {
+        // A finding below has the reason.
+        End::Incomplete(_) if mirror.findings().iter().any(|it| it.is_failure) => {
+            "incomplete".into()
+        }
+        End::Converged if has(Cause::NothingShown) && !mirror.settings.people.is_empty() => {
+            "finished, but found no notes".to_owned()
+        }
+        End::Converged if has(Cause::NothingShown) && mirror.collection().is_none() => {
+            "finished, but found no events".to_owned()
+        }
+        End::Converged if has(Cause::InboxUnread) => {
+            "finished, but your inbox was not read completely".to_owned()
+        }
+        End::Converged if behind > 0 => {
+            format!(
+                "finished, but did not read {} completely",
+                counted(behind as u64, "relay", "relays")
+            )
+        }
+        end => one_line(&end.to_string()),
+    }
+}
+
+/// Keeps the reason of each relay's failure, and each of its messages, only in the first line about that relay.
+fn without_repeated_causes(summary: &str, upstreams: &[UpstreamReport]) -> String {
+    let mut lines: Vec<String> = summary.lines().map(str::to_owned).collect();
+    for UpstreamReport { url, reason, .. } in upstreams {
+        let Some(reason) = reason else { continue };
+        let mut said = String::new();
+        for line in lines.iter_mut().filter(|line| line.contains(url)) {
+            if said.contains(reason) {
+                *line = line.replace(reason, "see above");
+            }
+            if let Some(quote) = line.split('"').nth(1).filter(|quote| said.contains(quote)) {
+                *line = line.replace(&format!("\"{quote}\""), "the message above");
+            }
+            said.push_str(line);
+        }
+    }
     lines.join("\n")
 }
 
 /// What follows the verdicts on a collector's people, unless the summary is verbose.
 fn short_part(mirror: &MirrorOutcome, collection: &Collection) -> Vec<String> {
-    let Summary { end, counts } = &mirror.summary;
-    let mut lines = vec![format!("{:>12} stored", counts.stored)];
+    let mut lines = vec![format!("{:>12} stored", mirror.summary.counts.stored)];
     lines.extend(rows_of_people(mirror));
     lines.extend(people::advice(collection, mirror.findings()));
-    let end = match end {
-        // The failures above have the reason.
-        End::Incomplete(_) => "incomplete".to_owned(),
-        end => one_line(&end.to_string()),
-    };
-    lines.push(format!("{}: {end}", mirror.settings.name));
     lines
 }
 
