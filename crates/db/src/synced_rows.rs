@@ -17,7 +17,7 @@ pub(crate) struct Rows {
     pub(crate) seqs: Vec<Seq>,
     oldest: Timestamp,
     /// They have reached the filter's limit.
-    has_limit: bool,
+    pub(crate) has_limit: bool,
     /// They have used up their share of the size bound, or reached the number for a filter without a limit.
     pub(crate) is_cut: bool,
 }

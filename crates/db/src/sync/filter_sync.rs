@@ -24,6 +24,14 @@ pub(super) struct FilterSync {
     pub(super) progress: watch::Sender<Progress>,
 }
 
+/// Why a mirror is replaced.
+enum Refill {
+    /// There are too few rows since its start time.
+    Older,
+    /// A row is gone, and the matches that would move up may have been evicted.
+    Anew,
+}
+
 impl FilterSync {
     pub(super) async fn run(&self, stop: &CancellationToken) {
         let mut wanted = self.settings.filter.clone();
@@ -32,11 +40,14 @@ impl FilterSync {
                 Ok(since) => since.filter(|since| Some(*since) > self.settings.filter.since),
                 Err(refusal) => return self.end(refusal),
             };
-            if let Some(end) = self.mirror(since, stop).await {
-                return self.end(end);
+            match self.mirror(since, stop).await {
+                Ok(Refill::Older) => {
+                    wanted.until = since.map(|since| since.saturating_sub(1));
+                    wanted.limit = wanted.limit.map(|limit| limit.saturating_mul(2));
+                }
+                Ok(Refill::Anew) => wanted = self.settings.filter.clone(),
+                Err(end) => return self.end(end),
             }
-            wanted.until = since.map(|since| since.saturating_sub(1));
-            wanted.limit = wanted.limit.map(|limit| limit.saturating_mul(2));
         }
     }
 
@@ -73,50 +84,64 @@ impl FilterSync {
         Ok(Some(oldest).filter(|oldest| has_enough && oldest.0 > 0))
     }
 
-    /// Mirrors the matches from `since` on. Returns why that has ended, or `None` if older ones are needed.
-    async fn mirror(&self, since: Option<Timestamp>, stop: &CancellationToken) -> Option<String> {
+    /// Mirrors the matches from `since` on, until there are too few rows. The error says why the mirror has ended.
+    async fn mirror(
+        &self,
+        since: Option<Timestamp>,
+        stop: &CancellationToken,
+    ) -> Result<Refill, String> {
         let mut settings = self.settings.clone();
         settings.filter.since = since.max(settings.filter.since);
         // The record of an earlier sync may cover events that have been evicted since.
         settings.full = self.local.0.options.bytes_max.is_some() && self.rows(None).are_few();
+        let had_limit = self.rows(since).has_limit;
         let (progress, seen) = watch::channel(Progress::default());
         let (upstream, target) = (self.upstream.clone(), Target::Store(self.local.clone()));
         let mirror = Mirror { upstream, target, settings, signer: None, progress };
         let stop = stop.child_token();
         let watching = async {
-            let needs_older = self.pass_progress(seen, since).await;
+            let refill = self.pass_progress(seen, since, had_limit).await;
             stop.cancel();
-            needs_older
+            refill
         };
         let running = mirror.run_in(self.local.pool().clone(), stop.clone());
-        let (summary, needs_older) = tokio::join!(running, watching);
-        (!needs_older).then(|| summary.end.to_string())
+        let (summary, refill) = tokio::join!(running, watching);
+        refill.ok_or_else(|| summary.end.to_string())
     }
 
-    /// True as soon as the mirror is live with too few rows, and false when it has ended.
+    /// Returns as soon as the mirror is live with too few rows, and `None` when it has ended.
     async fn pass_progress(
         &self,
         mut seen: watch::Receiver<Progress>,
         since: Option<Timestamp>,
-    ) -> bool {
+        mut had_limit: bool,
+    ) -> Option<Refill> {
         while !matches!(timeout(SYNC_REFILL_PERIOD, seen.changed()).await, Ok(Err(_))) {
             let mut progress = seen.borrow_and_update().clone();
             let evicted_before = Timestamp(self.local.0.evicted_before.load(Ordering::Relaxed));
             let has_evicted = evicted_before > since.unwrap_or_default();
             let is_settled = progress.phase == Phase::Live && !progress.is_incomplete();
-            let rows = (is_settled && (since.is_some() || has_evicted)).then(|| self.rows(since));
-            let needs_older = since.is_some() && rows.as_ref().is_some_and(Rows::are_few);
-            if needs_older {
+            let mut refill = None;
+            if is_settled && (since.is_some() || has_evicted) {
+                let rows = self.rows(since);
+                had_limit |= rows.has_limit;
+                if rows.are_few() && has_evicted && had_limit {
+                    refill = Some(Refill::Anew);
+                } else if rows.are_few() && since.is_some() {
+                    refill = Some(Refill::Older);
+                } else if rows.is_cut && has_evicted {
+                    progress.trouble = Some(NO_ROOM.to_owned());
+                }
+            }
+            if refill.is_some() {
                 progress.phase = Phase::CatchUp;
-            } else if has_evicted && rows.is_some_and(|rows| rows.is_cut) {
-                progress.trouble = Some(NO_ROOM.to_owned());
             }
             self.progress.send_if_modified(|shown| std::mem::replace(shown, progress) != *shown);
-            if needs_older {
-                return true;
+            if refill.is_some() {
+                return refill;
             }
         }
-        false
+        None
     }
 
     fn rows(&self, since: Option<Timestamp>) -> Rows {

@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures_util::{SinkExt, StreamExt};
 use parking_lot::Mutex;
@@ -134,6 +134,10 @@ fn notes(author: usize, ages: impl IntoIterator<Item = u64>) -> Vec<Event> {
     ages.into_iter().enumerate().map(note).collect()
 }
 
+fn dates(events: Vec<Event>) -> Vec<u64> {
+    events.iter().map(|event| event.created_at().0).collect()
+}
+
 fn deletion(author: usize, target: &Event) -> Event {
     let mut factory = Factory::new(1);
     parse(&factory.draft(author).kind(5).at(now()).tag(&["e", &target.id().to_string()]).build())
@@ -166,6 +170,25 @@ fn page_of_a_quiet_person_is_filled_after_an_eviction() {
             assert_eq!(db.query(&filter).unwrap(), relay.rows(&filter), "{filter}");
             drop(sync);
         }
+    }
+}
+
+#[test]
+fn feed_is_refilled_after_each_deletion_although_older_rows_are_evicted() {
+    let day = 86_400;
+    let events = notes(1, day..day + 6);
+    let relay = Relay::start(Behaviour::default(), &events);
+    let (_dir, db) = open(Options::new().bytes_max(20_000));
+    db.insert_all(notes(2, 0..150)).unwrap();
+    let filter = Filter::new().kinds([1]).authors([key(1)]).limit(3);
+    let sync = db.sync(&relay.url, &filter).unwrap();
+    relay.wait_until_live(&sync).unwrap();
+    for (round, event) in events[..3].iter().enumerate() {
+        relay.publish(&[deletion(1, event)]);
+        eventually("an older note moves up", || {
+            sync.is_live() && db.query(&filter).unwrap() == relay.rows(&filter)
+        });
+        db.insert_all(notes(round + 3, 0..150)).unwrap();
     }
 }
 
@@ -248,9 +271,15 @@ fn synced_feed_shows_the_rows_of_the_relay() {
                 None => notes(0, [rng.random_range(0..2 * age_max)]),
             };
             relay.publish(&change);
-            eventually(&format!("the feed follows {change:?} of {filter}: {world}"), || {
-                sync.is_live() && feed.events() == relay.rows(&filter)
-            });
+            let start = Instant::now();
+            while !sync.is_live() || feed.events() != relay.rows(&filter) {
+                if start.elapsed() > PATIENCE {
+                    let [shown, expected] = [feed.events(), relay.rows(&filter)].map(dates);
+                    let progress = sync.progress();
+                    panic!("{shown:?}, not {expected:?} of {filter}: {world} {progress:#?}");
+                }
+                std::thread::sleep(Duration::from_millis(10));
+            }
         }
     });
 }

@@ -25,6 +25,9 @@ const ZERO_EOSE_MAX: Duration = Duration::from_secs(2);
 /// Stored events after which a relay that ignores the limit is not listened to any more.
 const STORED_MAX: usize = 2000;
 
+/// Getting fewer stored events with each subscription is better than a form that misses back-dated ones.
+const STORED_TOLERATED: usize = 100;
+
 /// By how much an event's time may differ from that of its arrival at a relay.
 const CLOCK_SLACK: Duration = Duration::from_secs(60);
 
@@ -368,8 +371,10 @@ impl Tail {
         let now = client.now();
         match ending {
             Ending::Answered { .. } => {
+                let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
                 if let State::Opening { stored, .. } = subscription.state
                     && is_far_beyond(stored, subscription.filters.len())
+                    && (is_zero || stored >= STORED_TOLERATED)
                 {
                     ask_for_less(client);
                 }
