@@ -308,7 +308,7 @@ impl CatchUp {
     }
 
     fn sample_sizes(&self, strategy: &Strategy) -> SampleSizes {
-        let share = SAMPLE_EVENTS / self.scope.count_pieces(self.planned_for).max(1) as u64;
+        let share = SAMPLE_EVENTS / self.scope.count_usual_pieces(self.planned_for).max(1) as u64;
         let share = if self.occasion == Occasion::Return { 0 } else { share };
         let full = share.max(SAMPLE_EVENTS_MIN);
         let usual = if self.effort(strategy) == Effort::Brief { SAMPLE_EVENTS_BRIEF } else { full };

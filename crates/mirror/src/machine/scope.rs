@@ -134,8 +134,10 @@ impl Scope {
         self.of(Role::Main).cloned().collect()
     }
 
-    pub(super) fn count_pieces(&self, limits: ListLimits) -> usize {
-        self.of(Role::Main).map(|filter| limits.count(filter)).fold(0, usize::saturating_add)
+    /// Without the pieces of rare and refused kinds, which have few events or none.
+    pub(super) fn count_usual_pieces(&self, limits: ListLimits) -> usize {
+        let pieces = self.of(Role::Main).flat_map(|filter| limits.split(filter));
+        pieces.filter(|piece| !is_rare(piece) && !limits.kind_rules.is_apart(piece)).count()
     }
 
     /// Filters for the live subscription. Where one filter can stand for a main one and its

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use zeolite_mirror::{Cause, Direction, Machine, Mode, Settings, UpstreamState};
+use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Settings, UpstreamState};
 use zeolite_proto::Event;
 use zeolite_testkit::{Factory, TestRng, run_seeds};
 
 use crate::simulator::{Simulator, WALL};
 use crate::store::{Store, parse};
-use crate::support::{ids, mirror};
+use crate::support::{history, ids, mirror, once};
 use crate::upstream::kind_refusal::KindRefusal;
 use crate::upstream_behaviour::Behaviour;
 use crate::worlds::{KINDS, REFUSALS_PER_SECOND_MAX, draw_events, draw_filter};
@@ -230,5 +230,16 @@ fn refusal_of_some_kinds_by_the_second_relay_costs_no_other_event() {
         } else {
             assert!(!has_failed, "{trace}");
         }
+    });
+}
+
+#[test]
+fn pieces_of_rare_kinds_do_not_shrink_the_sample_that_checks_a_set() {
+    run_seeds("pieces_of_rare_kinds_do_not_shrink_the_sample_that_checks_a_set", 2, |rng| {
+        let events = history(20, 10, &[1]);
+        let unlisted = ids(&events[10..11]);
+        let behaviour = Behaviour { refuses_empty_filter: true, unlisted, ..Behaviour::default() };
+        let mut simulator = mirror(once(), behaviour, &events, rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 20));
     });
 }
