@@ -332,7 +332,9 @@ impl SetCheck {
         self.verdict = Some(match (self.doubt.take(), self.witnesses.oldest_suspect()) {
             (Some(doubt), _) => Checked::Unproven(doubt),
             (None, Some(oldest)) => {
-                Checked::Outdated { is_explained: oldest.saturating_add(NEW_S) >= peer.wall() }
+                // An empty set may be a failed one, and then says nothing about how the next one is cut.
+                let is_new = oldest.saturating_add(NEW_S) >= peer.wall();
+                Checked::Outdated { is_explained: is_new && !self.bottom_ids().is_empty() }
             }
             (None, None) => Checked::Whole,
         });

@@ -500,3 +500,20 @@ fn set_that_an_outage_has_emptied_is_compared_again() {
         assert!(!simulator.end().is_success() || simulator.stored() == 400);
     });
 }
+
+#[test]
+fn set_after_one_that_an_outage_has_emptied_is_checked_too() {
+    let outage = Duration::ZERO..Duration::from_secs(3);
+    let behaviour =
+        Behaviour { outage, style: Style::Notice, set_events_max: 100, ..Behaviour::default() };
+    zeolite_testkit::run_seeds(
+        "set_after_one_that_an_outage_has_emptied_is_checked_too",
+        4,
+        |rng| {
+            let mut simulator = mirror(once(), behaviour.clone(), &history(300, 1, &[1]), rng);
+            simulator.make_machine = zeolite_mirror::Machine::visiting;
+            simulator.restart(once(), Duration::ZERO);
+            assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 300));
+        },
+    );
+}

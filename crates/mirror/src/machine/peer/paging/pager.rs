@@ -23,9 +23,6 @@ use super::steadiness::Steadiness;
 use crate::machine::span::Span;
 use crate::machine::window::{Item, Window};
 
-/// Events of the first page that the second one has again. Later pages repeat one event in 64.
-const FIRST_OVERLAP: usize = 24;
-
 /// The first page of a piece of which the past is read. Usually little is new.
 const SMALL_LIMIT: usize = 4;
 
@@ -390,13 +387,10 @@ impl Pager {
             self.report_above(self.cursor, out);
             self.cursor = oldest;
         }
-        let overlap = if self.steadiness.is_doubted() {
-            times.len() / 2
-        } else if self.options.past == Past::Unread && self.reported == self.window.span.until {
-            FIRST_OVERLAP.min(times.len() / 2)
-        } else {
-            times.len() / 64
-        };
+        // After failures, the first pages are too small to show anything.
+        let is_early = self.options.past == Past::Unread
+            && (self.reported == self.window.span.until || self.limit.is_some());
+        let overlap = self.steadiness.overlap(times.len(), is_early);
         self.until = times[overlap].max(self.cursor);
         self.known.extend(page.within(inside));
         self.known.retain(|(time, _)| time.0 <= self.until);

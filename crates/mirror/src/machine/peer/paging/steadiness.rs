@@ -1,5 +1,8 @@
 //! Whether a relay gives the same answers where pages overlap.
 
+/// Events of an early page that the next one has again. Later pages repeat one event in 64.
+const FIRST_OVERLAP: usize = 24;
+
 /// Disagreements of pages until the relay counts as unsteady, and agreements that make up for one.
 const DOUBTS_MAX: u32 = 3;
 const AGREEMENTS_PER_DOUBT: u32 = 8;
@@ -12,6 +15,17 @@ pub(super) struct Steadiness {
 }
 
 impl Steadiness {
+    /// How many of a page's events the next page asks for again.
+    pub(super) fn overlap(&self, events: usize, is_early: bool) -> usize {
+        if self.is_doubted() {
+            events / 2
+        } else if is_early {
+            FIRST_OVERLAP.min(events / 2)
+        } else {
+            events / 64
+        }
+    }
+
     pub(super) fn is_doubted(&self) -> bool {
         self.doubts > 0
     }
