@@ -192,7 +192,9 @@ fn is_undetectable(
     };
     // A relay that ignores `until` fills its set with newer events too.
     let listed = simulator.upstream.store.query(&Filter { until: None, ..filter.clone() }).len();
-    let is_set_short = behaviour.set_events_max < listed || wanted.iter().any(is_unlisted);
+    let is_set_short = behaviour.set_events_max < listed
+        || wanted.iter().any(is_unlisted)
+        || unlisted_private(simulator, simulator.machine.settings(), wanted) == missing_here;
     let cuts_both_ways = behaviour.ignores_until && is_set_short;
     let escapes_the_sample =
         wanted.iter().any(is_unlisted) && !wanted.iter().take(set_sample).any(is_unlisted);
