@@ -16,9 +16,9 @@ use crate::shared::Shared;
 pub(crate) struct Rows {
     pub(crate) seqs: Vec<Seq>,
     oldest: Timestamp,
-    /// They have reached the filter's limit.
+    /// The rows have reached the filter's limit.
     pub(crate) has_limit: bool,
-    /// They have used up their share of the size bound, or reached the number for a filter without a limit.
+    /// The rows have used up their share of the size bound, or reached the number for a filter without a limit.
     pub(crate) is_cut: bool,
 }
 
