@@ -1,6 +1,7 @@
 //! This relay as a node of a cluster. `zeolite_cluster` decides; this module connects it to the
 //! store, the decisions of administrators and the other nodes.
 
+mod history;
 mod peer;
 mod problems;
 mod readers;
@@ -47,6 +48,7 @@ use crate::mirrors::MirroredStore;
 use crate::server::{AppState, Core};
 use crate::system::{clock, random_bytes};
 use crate::upkeep::removal::Remover;
+use crate::upkeep::retention::FloodCheck;
 
 /// Takes the decisions of other nodes. Administration implements it, since that uses the cluster.
 pub(crate) trait DecisionSink: Send + Sync {
@@ -80,6 +82,8 @@ pub(crate) struct Node {
     removals: Arc<RemovalLog>,
     /// The store may hold events that the log of removals covers.
     is_removal_pending: AtomicBool,
+    is_copying_history: AtomicBool,
+    flood_check: FloodCheck,
     remover: Remover,
     admitter: Sender<AdmitterIn>,
     app: Arc<AppState>,
@@ -141,6 +145,8 @@ impl Node {
             tombstones,
             removals,
             is_removal_pending: AtomicBool::new(true),
+            is_copying_history: AtomicBool::new(false),
+            flood_check: FloodCheck::default(),
             remover: core.remover().clone(),
             admitter: core.admitter().clone(),
             app: Arc::clone(app),
@@ -163,9 +169,11 @@ impl Node {
         tracing::info!(node = self.url, others = self.peers.len(), "joining the cluster");
         for at in 0..self.peers.len() {
             self.spawn(|node| async move { node.peers[at].poll(&node).await });
-            self.spawn(|node| async move { node.peers[at].pull_events(&node).await });
-            self.spawn(|node| async move { node.peers[at].recheck(&node).await });
         }
+        self.spawn(|node| async move {
+            node.copy_history().await;
+            node.spawn_event_pulls();
+        });
         self.spawn(|node| async move { node.report_health().await });
         self.spawn(|node| async move { node.report_problems().await });
         self.spawn(|node| async move { node.save_checkpoints().await });
@@ -176,10 +184,19 @@ impl Node {
             }
         });
         if let Some(stream) = &self.stream {
-            let (events, decisions) = (Arc::clone(stream), Arc::clone(stream));
-            self.spawn(|node| async move { events.follow_events(&*node).await });
+            let decisions = Arc::clone(stream);
             self.spawn(|node| async move { decisions.follow_decisions(&*node).await });
             stream.replicate(self.stopping.cancelled()).await;
+        }
+    }
+
+    fn spawn_event_pulls(self: &Arc<Self>) {
+        for at in 0..self.peers.len() {
+            self.spawn(|node| async move { node.peers[at].pull_events(&node).await });
+            self.spawn(|node| async move { node.peers[at].recheck(&node).await });
+        }
+        if let Some(stream) = self.stream.clone() {
+            self.spawn(|node| async move { stream.follow_events(&*node).await });
         }
     }
 

@@ -126,3 +126,47 @@ fn wraps_of_a_member_outlive_the_replacement_of_all_nodes_with_nats() {
     let Some(nats) = Nats::started() else { return };
     check_wraps_of_a_member_outlive_the_replacement_of_all_nodes(Some(&nats));
 }
+
+/// The flood is three times the limit, from fresh keys. Node 0 is replaced after `sent_before` of it.
+fn check_node_replaced_during_a_flood_keeps_the_history(nats: Option<&Nats>, sent_before: usize) {
+    const DAY: u64 = 86_400;
+    let mut cluster = Cluster::new(nats, "[store]\nevents_bytes_max = '1 MiB'\nretention_s = 1");
+    let mut factory = Factory::new(1);
+    let mut note = |key, at, bytes| factory.draft(key).at(at).padded_to(bytes).build();
+    let start = now() - 20 * DAY;
+    let history: Vec<_> =
+        (0..300).map(|nth| note(nth % 20, start + nth as u64 * 3_600, 1_900)).collect();
+    let flood: Vec<_> =
+        (0..260).map(|nth| note(100 + nth, now() - nth as u64 * 7_919 % DAY, 10_000)).collect();
+    cluster.dir.write_lines("history", &history);
+    (0..3).for_each(|node| _ = cluster.run(node, "import history"));
+    cluster = cluster.started();
+    cluster[1].client().publish_all(&flood[..sent_before]);
+
+    cluster.kill(0);
+    std::fs::remove_dir_all(cluster.dir.path("0")).expect("its store");
+    cluster.start(0);
+    cluster.await_health(0, "ok");
+    cluster[1].client().publish_all(&flood[sent_before..]);
+    let last = note(0, now(), 1_000);
+    cluster[1].client().publish(&last);
+    eventually("the node has caught up and fits its limit", || {
+        cluster.ids(0).contains(&id_of(&last))
+            && cluster[0].metric("zeolite_stored_bytes") <= 1 << 20
+    });
+    let kept = cluster.ids(0).intersection(&ids_of(&history)).count();
+    assert!(kept >= history.len() / 2, "{kept} notes are left");
+}
+
+#[test]
+fn node_replaced_during_a_flood_keeps_the_history() {
+    for sent_before in [30, 130] {
+        check_node_replaced_during_a_flood_keeps_the_history(None, sent_before);
+    }
+}
+
+#[test]
+fn node_replaced_during_a_flood_keeps_the_history_with_nats() {
+    let Some(nats) = Nats::started() else { return };
+    check_node_replaced_during_a_flood_keeps_the_history(Some(&nats), 200);
+}

@@ -402,9 +402,7 @@ impl PeerNode {
         let mut pause = HEARTBEAT;
         loop {
             let comparison = node.state.borrow().comparison(self.at);
-            let mut settings = Settings { once: true, ..self.settings.clone() };
-            settings.filter.since = since;
-            match self.run_mirror(node, settings, |_| {}).await {
+            match self.copy_once(node, since).await {
                 End::Converged => {
                     return node.state.send_modify(|state| state.compared(self.at, comparison));
                 }
@@ -413,6 +411,12 @@ impl PeerNode {
             sleep(pause).await;
             pause = COMPARE_RETRY_MAX.min(pause * 2);
         }
+    }
+
+    pub(super) async fn copy_once(&self, node: &Node, since: Option<Timestamp>) -> End {
+        let mut settings = Settings { once: true, ..self.settings.clone() };
+        settings.filter.since = since;
+        self.run_mirror(node, settings, |_| {}).await
     }
 
     /// Runs a mirror for one connection. Dropping the future stops it in order.

@@ -56,6 +56,8 @@ pub(super) enum NodeRequest {
     MergeInvitations(Vec<Change>),
     /// The author, kind and time of each of these events.
     Headers(Vec<AsText<EventId>>),
+    /// Which of these events belong to a flood.
+    InFlood(Vec<AsText<EventId>>),
     /// Which of these events the node stores outside the non-member quota.
     Vouch(Vec<AsText<EventId>>),
     /// A page of the log of removals, from this position on.
@@ -209,6 +211,7 @@ impl Node {
             }
             NodeRequest::Vouch(ids) => json!(self.vouch(ids)?),
             NodeRequest::Headers(ids) => json!(self.headers(&ids)?),
+            NodeRequest::InFlood(ids) => json!(self.are_in_flood(&ids)?),
             NodeRequest::Merge(decisions) => json!(self.decisions.merge(&decisions)?),
             NodeRequest::Claim { signature, created_at } => {
                 json!(claim(signature, Timestamp(created_at))?)

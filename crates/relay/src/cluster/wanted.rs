@@ -71,6 +71,7 @@ impl Node {
     async fn wanted_among(&self, peer: &PeerNode, ids: &[EventId]) -> Vec<EventId> {
         let mut ids = ids.to_vec();
         ids.retain(|id| !self.app.policy.evicted.read().contains(id));
+        self.postpone_floods(peer, &mut ids).await;
         let policy = Policy::clone(&self.app.policy.current());
         if ids.is_empty() || (policy.floor.is_none() && policy.rules.retention.rules.is_empty()) {
             return ids;

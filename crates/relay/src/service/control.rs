@@ -188,10 +188,7 @@ pub(super) fn import(
     let outcomes = async {
         core.app().ingest.submit_mirrored(events, verification, &source, None).await.all().await
     };
-    let store = || core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
-    let outcomes = match &core.app().journal {
-        Some(journal) => journal.during_import(store),
-        None => store(),
-    };
+    let _import = core.app().journal.as_ref().map(|journal| journal.begin_import());
+    let outcomes = core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
     outcomes.flatten().context("the store takes no changes")
 }

@@ -16,6 +16,7 @@ mod arrivals;
 mod disk;
 mod eviction;
 mod flood;
+mod flood_check;
 mod floor;
 mod harm;
 mod insiders;
@@ -39,6 +40,7 @@ use zeolite_store::{
 
 use self::disk::Space;
 use self::eviction::Evictor;
+pub(crate) use self::flood_check::FloodCheck;
 pub(crate) use self::floor::EvictedHandover;
 pub(crate) use self::insiders::Collected;
 use self::insiders::Insiders;

@@ -56,6 +56,16 @@ struct State {
     saved: Option<(Record, Instant)>,
 }
 
+/// See [`Journal::begin_import`].
+pub(crate) struct Import<'a>(&'a Journal);
+
+impl Drop for Import<'_> {
+    fn drop(&mut self) {
+        self.0.note_arrivals();
+        self.0.state.lock().imports_running -= 1;
+    }
+}
+
 impl Journal {
     /// Whether the store has had a size limit. A mirror that is run on it without the relay's
     /// configuration must keep the record too, or its events would pass for an import.
@@ -69,14 +79,11 @@ impl Journal {
         Self { store: store.clone(), state }
     }
 
-    /// Runs `import`, and records what is stored meanwhile as the operator's own.
-    pub(crate) fn during_import<T>(&self, import: impl FnOnce() -> T) -> T {
+    /// Records what is stored as the operator's own, until the result is dropped.
+    pub(crate) fn begin_import(&self) -> Import<'_> {
         self.note_arrivals();
         self.state.lock().imports_running += 1;
-        let result = import();
-        self.note_arrivals();
-        self.state.lock().imports_running -= 1;
-        result
+        Import(self)
     }
 
     pub(super) fn note_arrivals(&self) {

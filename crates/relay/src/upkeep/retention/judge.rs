@@ -78,7 +78,7 @@ impl Judge<'_> {
         Ok(Some(place(event, facts)))
     }
 
-    fn is_in_flood(
+    pub(super) fn is_in_flood(
         &self,
         seq: Seq,
         author: PubKey,

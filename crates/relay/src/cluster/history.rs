@@ -1,0 +1,56 @@
+//! An empty node with a size limit copies another node's history before anything else.
+//!
+//! Eviction recognises a flood by the order of arrival, and a comparison or the stream would bring a
+//! stored flood first. The node would then take the flood for its history, and evict the real one.
+//! Copied first and recorded as an import, the history leaves the node as if restored from a backup.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use zeolite_proto::{EventId, Seq};
+
+use super::Node;
+use super::peer::PeerNode;
+use super::requests::NodeRequest;
+use crate::data_dir::invitations::ledger::AsText;
+
+impl Node {
+    /// Any failure leaves the rest to the usual catching up, which follows in any case.
+    pub(super) async fn copy_history(&self) {
+        let Some(journal) = &self.app.journal else { return };
+        if self.store.last_seq() != Seq::ZERO {
+            return;
+        }
+        self.until(|state| {
+            let has_answered = |at| state.comparison(at).is_some() || state.is_unreachable(at);
+            (0..self.peers.len()).all(has_answered)
+        })
+        .await;
+        let Some(source) = self.peers.iter().find(|peer| peer.serves_all()) else { return };
+        let _import = journal.begin_import();
+        self.is_copying_history.store(true, Ordering::Relaxed);
+        tokio::select! {
+            _end = source.copy_once(self, None) => {}
+            () = self.until(|state| state.is_unreachable(source.at)) => {}
+        }
+        self.is_copying_history.store(false, Ordering::Relaxed);
+    }
+
+    /// Leaves out the events of a flood while the history is copied. An older release names none.
+    pub(super) async fn postpone_floods(&self, peer: &PeerNode, ids: &mut Vec<EventId>) {
+        if self.is_copying_history.load(Ordering::Relaxed) {
+            let request = NodeRequest::InFlood(ids.iter().copied().map(AsText).collect());
+            let answers: Vec<bool> = self.ask(peer, request).await.unwrap_or_default();
+            let mut answers = answers.into_iter();
+            ids.retain(|_| answers.next() != Some(true));
+        }
+    }
+
+    /// The answer to [`NodeRequest::InFlood`].
+    pub(super) fn are_in_flood(&self, ids: &[AsText<EventId>]) -> anyhow::Result<Vec<bool>> {
+        let Some(journal) = &self.app.journal else { return Ok(Vec::new()) };
+        let ids: Vec<_> = ids.iter().map(|AsText(id)| *id).collect();
+        let policy = Arc::clone(&self.app.policy.current());
+        Ok(self.flood_check.are_in_flood(&ids, &self.store, journal, &policy.rules.retention)?)
+    }
+}

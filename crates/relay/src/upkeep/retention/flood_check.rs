@@ -1,0 +1,59 @@
+//! Tells which stored events belong to a flood, for a new cluster node that copies the history first.
+
+use std::cell::RefCell;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use zeolite_policy::Retention;
+use zeolite_proto::EventId;
+use zeolite_store::{ReadError, Store};
+
+use super::journal::{Journal, Record};
+use super::judge::{Judge, Pressure, is_request};
+use crate::system::clock;
+
+/// How long one sample of the store is used. A new node asks about a few thousand events at a time.
+const SAMPLE_LIFETIME: Duration = Duration::from_secs(10);
+
+/// Eviction looks for floods only once the store is full, so this takes its own sample.
+#[derive(Default)]
+pub(crate) struct FloodCheck(Mutex<Option<(Record, Instant)>>);
+
+impl FloodCheck {
+    /// One answer for each id. Blocks.
+    pub(crate) fn are_in_flood(
+        &self,
+        ids: &[EventId],
+        store: &Store,
+        journal: &Journal,
+        retention: &Retention,
+    ) -> Result<Vec<bool>, ReadError> {
+        let mut cached = self.0.lock();
+        cached.take_if(|(_, at)| at.elapsed() >= SAMPLE_LIFETIME);
+        let needs_sample = cached.is_none();
+        let (record, _) = cached.get_or_insert_with(|| (journal.record(), Instant::now()));
+        let now = clock::steady();
+        let mut judge = Judge {
+            store,
+            retention,
+            pressure: Pressure::Limit,
+            now,
+            present: now,
+            record,
+            insiders: None,
+            known: RefCell::default(),
+        };
+        if needs_sample && let Some(bytes_max) = retention.bytes_max {
+            judge.detect_flood(bytes_max)?;
+        }
+        if judge.record.floods.dates().is_none() {
+            return Ok(vec![false; ids.len()]);
+        }
+        let snapshot = store.snapshot()?;
+        let is_in_flood = |id| {
+            let Some((seq, event)) = snapshot.by_id(id)? else { return Ok(false) };
+            judge.is_in_flood(seq, event.pubkey(), event.created_at(), is_request(event))
+        };
+        ids.iter().map(is_in_flood).collect()
+    }
+}
