@@ -407,6 +407,19 @@ fn answers_that_differ_are_named_or_made_up_for() {
     assert!(simulator.finding(Cause::Unsteady).is_some());
 }
 
+/// With so few requests, the relay may not have been seen to lose anything yet.
+#[test]
+fn last_missing_event_is_not_taken_for_withheld_at_a_relay_that_loses_events() {
+    let events = history(60, 10, &[1]);
+    let behaviour = Behaviour { loses_events: 3, ..Behaviour::default() };
+    for seed in 0..300 {
+        let mut rng = TestRng::seed_from_u64(seed);
+        let mut simulator = mirror(once(), behaviour.clone(), &events, &mut rng);
+        events[..59].iter().for_each(|event| _ = simulator.local.store.publish(event));
+        assert!(!simulator.end().is_success() || simulator.stored() == 60, "{seed}");
+    }
+}
+
 /// One time in three, the second page lacks the event at its `until`.
 #[test]
 fn relay_that_loses_events_is_not_taken_for_one_that_leaves_out_bounds() {

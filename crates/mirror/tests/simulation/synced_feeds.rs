@@ -212,6 +212,17 @@ fn rejected_filter_is_an_error_and_not_live() {
     }
 }
 
+#[test]
+fn sync_says_that_backdated_events_are_late_at_a_relay_that_ignores_limits() {
+    let behaviour = Behaviour { ignores_limit: true, results_max: 5_000, ..Behaviour::default() };
+    let relay = Relay::start(behaviour, &notes(0, 0..2_100));
+    let (_dir, db) = open(Options::new());
+    let sync = db.sync(&relay.url, Filter::new().kinds([1])).unwrap();
+    relay.wait_until_live(&sync).unwrap();
+    let trouble = sync.progress()[0].trouble.clone();
+    assert!(trouble.as_ref().is_some_and(|text| text.contains("backdated")), "{trouble:?}");
+}
+
 /// Relays that answer at once, and serve clients without a login.
 const PROFILES: [Profile; 11] = [
     Profile::Strfry,

@@ -21,9 +21,13 @@ const RARELY_CUT_IDS: usize = 20;
 const UNCUT_IDS: usize = 5;
 
 /// Answers with nothing but the control until the ids count as withheld. The second number is for a
-/// relay that has left events out and given them later.
+/// relay that has left events out and given them later, or has served too few to tell.
 const BARREN_MAX: u8 = 2;
 const BARREN_MAX_UNSTEADY: u8 = 8;
+
+/// Events that a relay must serve by id before it counts as steady. One that loses a third of them
+/// is all but certain to show that by then.
+const STEADY_EVENTS_MIN: usize = 32;
 
 /// Empty answers of a relay that has served nothing, with a pause before each: it may be restarting.
 const BARREN_MAX_UNCONTROLLED: u8 = 4;
@@ -100,6 +104,8 @@ pub(in crate::machine) struct Download {
     control: Option<EventId>,
     control_misses: u32,
     is_unsteady: bool,
+    /// Events that have come by id, controls included.
+    served: usize,
     /// How often the ids of the latest barren answer were asked for again.
     pass: u8,
     events: VecDeque<DownloadEvent>,
@@ -124,6 +130,7 @@ impl Download {
             control: None,
             control_misses: 0,
             is_unsteady: false,
+            served: 0,
             pass: 0,
             events: VecDeque::new(),
         }
@@ -378,6 +385,7 @@ impl Download {
         };
         let batch = self.batches.remove(at);
         self.release(&batch);
+        self.served += batch.delivered + usize::from(matches!(batch.control, Some((_, true))));
         let half = (batch.ids.len() / 2).max(1);
         match ending {
             Ending::Answered { .. } if !batch.is_retry => {
@@ -430,6 +438,7 @@ impl Download {
                 }
                 BARREN_MAX_UNCONTROLLED
             }
+            _ if self.served < STEADY_EVENTS_MIN => BARREN_MAX_UNSTEADY,
             _ => BARREN_MAX,
         };
         for Missed { id, barren_answers } in batch.missing() {
