@@ -55,7 +55,7 @@ mod writer;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
@@ -103,6 +103,7 @@ use self::tables::env::{Env, WriterLock, open_readable, open_writable};
 use self::tables::keys::KeyMaker;
 use self::tables::map::Map;
 use self::tables::meta::Meta;
+use self::tables::tree::TreeTxn;
 use self::unsigned::SignedThrough;
 use self::write::failure::Failure;
 use self::write::free_space::FreeSpace;
@@ -126,8 +127,16 @@ struct Inner {
     signed_through: SignedThrough,
     /// Entries of removed events that reads have passed over, beyond one for each live entry.
     dead_entries_met: AtomicU64,
+    /// Whether the admitter rules out most tombstones without reading their table.
+    has_tombstone_filter: AtomicBool,
     /// Another process may write to the store; this one does not.
     is_read_only: bool,
+}
+
+impl Inner {
+    fn read_txn(&self) -> Result<TreeTxn<'_>, heed::Error> {
+        TreeTxn::begin(&self.env, &self.tables, &self.map)
+    }
 }
 
 /// A handle for reading. Cheap to clone; the store closes when the last one is dropped.
@@ -157,8 +166,9 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
     };
     let explain = |error: OpenError| error.explain_no_room(dir, "start again");
     let (env, tables) = opened.map_err(explain)?;
-    let signed_through = SignedThrough::load(&env, &tables)?;
-    write::reindex::reindex(&env, &tables, &options).map_err(|error| {
+    let map = Map::locate(&env, &tables)?;
+    let signed_through = SignedThrough::load(&env, &tables, &map)?;
+    write::reindex::reindex(&env, &tables, &map, &options).map_err(|error| {
         error.explain_no_room(
             dir,
             "start again: the conversion then continues, and no event is lost",
@@ -167,7 +177,7 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
     sums::table::prepare(&env, &tables, &options).map_err(explain)?;
     let own_urls = OwnUrls::new(&options.own_urls);
     let (store, meta) =
-        Store::assemble(dir, env, tables, options, own_urls, signed_through, false)?;
+        Store::assemble(dir, (env, tables, map), options, own_urls, signed_through, false)?;
     let admitter = Admitter::new(&store, Arc::clone(&lock));
     let committer = Committer::new(&store, lock, &meta)?;
     Ok((store, admitter, committer))
@@ -182,10 +192,10 @@ impl Store {
     pub fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
         let (env, tables) = open_readable(dir)?;
         let options = Options::default();
+        let map = Map::locate(&env, &tables)?;
         Ok(Self::assemble(
             dir,
-            env,
-            tables,
+            (env, tables, map),
             options,
             OwnUrls::Unknown,
             SignedThrough::default(),
@@ -196,14 +206,13 @@ impl Store {
 
     fn assemble(
         dir: &Path,
-        env: Env,
-        tables: Tables,
+        (env, tables, map): (Env, Tables, Map),
         options: Options,
         own_urls: OwnUrls,
         signed_through: SignedThrough,
         is_read_only: bool,
     ) -> Result<(Self, Meta), OpenError> {
-        let txn = env.read_txn()?;
+        let txn = TreeTxn::begin(&env, &tables, &map)?;
         let meta = Meta::read(&tables, &txn)?;
         let keys = KeyMaker::new(meta.hash_key, tables.format);
         let head_options = (!is_read_only).then_some(&options);
@@ -211,7 +220,7 @@ impl Store {
         drop(txn);
         let inner = Inner {
             dir: dir.into(),
-            map: Map::locate(&env, &tables)?,
+            map,
             env,
             tables,
             keys,
@@ -224,6 +233,7 @@ impl Store {
             skipped: Skipped::default(),
             signed_through,
             dead_entries_met: AtomicU64::new(0),
+            has_tombstone_filter: AtomicBool::new(false),
             is_read_only,
         };
         Ok((Self(Arc::new(inner)), meta))
@@ -239,7 +249,7 @@ impl Store {
         if !inner.is_read_only {
             return Ok(());
         }
-        let txn = inner.env.read_txn()?;
+        let txn = inner.read_txn()?;
         let meta = Meta::read(&inner.tables, &txn)?;
         if inner.tables.rows.is_some() && meta.last_seq == inner.head.load().last_seq {
             return Ok(());

@@ -93,6 +93,9 @@ pub(crate) const REMOVAL_COST_MAX: usize = 4_096;
 /// The cost of removing an event without tags.
 pub(crate) const REMOVAL_COST_OF_EVENT: usize = 12;
 
+/// The most events that one call to the admitter removes.
+pub(crate) const REMOVED_EVENTS_MAX: usize = REMOVAL_COST_MAX.div_ceil(REMOVAL_COST_OF_EVENT);
+
 /// The cost of a deletion's target, stored or not: a lookup, a tombstone and its pin.
 pub(crate) const DELETION_TARGET_COST: usize = 3;
 
@@ -186,8 +189,48 @@ pub(crate) const RESERVE_BYTES_MAX: usize = 256 << 20;
 /// The smallest page of LMDB, for which blocks and the sizes of events are made. A file may have larger ones.
 pub(crate) const PAGE_BYTES: usize = 4_096;
 
-/// Bytes that a walk over the log reads at once, as much as Linux would.
-pub(crate) const READ_AHEAD_BYTES: usize = 128 << 10;
+/// Bytes of one request to the kernel, which silently cuts it at a disk's read-ahead size or transfer size.
+pub(crate) const REQUEST_BYTES_MAX: usize = 128 << 10;
+
+/// A separate request costs a disk as much time as this many pages: 16 kB at 16,000 IOPS and 250 MB/s.
+pub(crate) const REQUEST_COST_PAGES: u64 = 4;
+
+/// The disk time that is requested at once, in pages: 1.5 ms on such a disk.
+pub(crate) const READ_AHEAD_PAGES: u64 = 96;
+
+/// Windows of leaves that a walk has in flight, so that the disk works while the walk reads one.
+pub(crate) const READ_AHEAD_WINDOWS: usize = 2;
+
+/// A gap between two leaves that may hold only their long values: a list of 7,000 follows.
+pub(crate) const DENSE_GAP_PAGES_MAX: u64 = 64;
+
+/// Bytes of a long value that are read ahead. A corrupt length may claim 4 GiB.
+pub(crate) const READ_AHEAD_VALUE_BYTES_MAX: usize = 4 << 20;
+
+/// Rows after which a walk starts to read ahead. Most walks over the log end before that.
+pub(crate) const ROWS_WITHOUT_READ_AHEAD: usize = 16;
+
+/// Events that a long scan fetches from the disk together: 330 kB of typical ones.
+pub(crate) const PREFETCHED_EVENTS_MAX: usize = 256;
+
+/// Ids whose events are fetched together. They come in random order, so a larger batch shares more pages.
+pub(crate) const PREFETCHED_IDS_MAX: usize = 32 * READ_BATCH_EVENTS;
+
+/// Blocks of a run that a walk requests after it has waited for one.
+pub(crate) const PREFETCHED_BLOCKS: usize = 24;
+
+/// Reading from a page takes longer than this only if it waits for the disk.
+pub(crate) const SLOW_PAGE: Duration = Duration::from_micros(30);
+
+/// Owners or deletion targets of one event that are preloaded: half a second of a slow disk.
+pub(crate) const PRELOADED_LOOKUPS_MAX: usize = 256;
+
+/// How far the read-ahead of a copy leads the written file. LMDB buffers 2 MiB before it writes.
+pub(crate) const COPY_LEAD_BYTES: u64 = 6 << 20;
+pub(crate) const COPY_LOOK_PERIOD: Duration = Duration::from_millis(1);
+
+/// Between two flushes of a copy: 2 MB at 200 MB/s.
+pub(crate) const WRITE_BEHIND_PERIOD: Duration = Duration::from_millis(10);
 
 /// Free pages that there must be for each block that a merge writes: one for the block, as many for
 /// the table of blocks, twice that because what a commit frees comes back two commits later, and as

@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod check;
 pub(crate) mod copy;
+mod copy_ahead;
 pub(crate) mod journal;
 pub(crate) mod repair;
 pub(crate) mod salvage;

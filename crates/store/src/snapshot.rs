@@ -9,6 +9,7 @@ pub(crate) mod batches;
 mod buckets;
 mod committed;
 pub(crate) mod groups;
+mod preload;
 mod removed;
 pub(crate) mod timeline;
 pub(crate) mod tombstones;
@@ -50,7 +51,7 @@ impl<'s> Snapshot<'s> {
     pub(crate) fn take(inner: &'s Inner) -> Result<Self, ReadError> {
         loop {
             let head = inner.head.load();
-            let txn = TreeTxn::begin(&inner.env, &inner.tables, &inner.map)?;
+            let txn = inner.read_txn()?;
             // A batch is published before it is committed. Opening a transaction takes about a
             // microsecond, so it is rare that another head was published meanwhile.
             if Arc::ptr_eq(&head, &inner.head.load()) {

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
-use crate::limits::{CACHE_LINE_BYTES, PAGE_BYTES, READ_AHEAD_BYTES};
+use crate::limits::{CACHE_LINE_BYTES, PAGE_BYTES};
 
 /// Creates a directory that only its owner may enter, if there is none: stores hold private events.
 /// On Windows it inherits the rights of its parent.
@@ -114,35 +114,55 @@ pub(crate) fn prefetch_lines(bytes: &[u8], lines_max: usize) {
     prefetch_line(&bytes[bytes.len().saturating_sub(1)..]);
 }
 
-/// Read-ahead for a walk over a table, while its values follow each other in the file.
-#[derive(Default)]
-pub(crate) struct ReadAhead {
-    last_end: usize,
-    requested: Range<usize>,
+/// Splits a range of bytes into requests that the kernel carries out in full.
+#[cfg(unix)]
+fn requests(bytes: Range<usize>) -> impl Iterator<Item = (usize, usize)> {
+    use crate::limits::REQUEST_BYTES_MAX;
+
+    let end = bytes.end;
+    bytes.step_by(REQUEST_BYTES_MAX).map(move |start| (start, REQUEST_BYTES_MAX.min(end - start)))
 }
 
-impl ReadAhead {
-    pub(crate) fn before_reading(&mut self, value: &[u8]) {
-        let (start, end) = (value.as_ptr().addr(), value.as_ptr_range().end.addr());
-        let step = start.wrapping_sub(std::mem::replace(&mut self.last_end, end));
-        // LMDB fills a page from its end, so only a step to a later page is a step forward.
-        if step < READ_AHEAD_BYTES && !self.requested.contains(&end) {
-            self.requested = start..end + READ_AHEAD_BYTES;
-            will_need(self.requested.clone());
-        }
+/// Asks the system to read these addresses of the mapped file in the background.
+#[cfg(unix)]
+#[allow(unsafe_code, reason = "the standard library cannot advise on mapped memory")]
+pub(crate) fn will_need(addresses: Range<usize>) {
+    // SAFETY: a call without conditions.
+    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
+    for (start, length) in requests(addresses.start - addresses.start % page..addresses.end) {
+        let pointer = std::ptr::without_provenance_mut(start);
+        // SAFETY: this advice changes no memory, whatever the range.
+        unsafe { libc::madvise(pointer, length, libc::MADV_WILLNEED) };
     }
 }
 
-#[cfg(unix)]
-#[allow(unsafe_code, reason = "the standard library cannot advise on mapped memory")]
-fn will_need(addresses: Range<usize>) {
-    // SAFETY: a call without conditions.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
-    let start = addresses.start - addresses.start % page;
-    let pointer = std::ptr::without_provenance_mut(start);
-    // SAFETY: this advice changes no memory, whatever the range.
-    unsafe { libc::madvise(pointer, addresses.end - start, libc::MADV_WILLNEED) };
+#[cfg(not(unix))]
+pub(crate) fn will_need(_: Range<usize>) {}
+
+/// Asks the system to read these bytes of a file in the background.
+pub(crate) fn will_read(file: &File, bytes: Range<usize>) {
+    #[cfg(target_os = "linux")]
+    for (start, length) in requests(bytes) {
+        advise(file, start, length, libc::POSIX_FADV_WILLNEED);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _no_advice = (file, bytes);
 }
 
-#[cfg(not(unix))]
-fn will_need(_: Range<usize>) {}
+/// Starts to write a file's changes to disk, and frees the cached pages that are written already.
+pub(crate) fn will_not_read(file: &File) {
+    #[cfg(target_os = "linux")]
+    advise(file, 0, 0, libc::POSIX_FADV_DONTNEED);
+    #[cfg(not(target_os = "linux"))]
+    let _no_advice = file;
+}
+
+/// A `length` of 0 means the rest of the file.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "the standard library cannot advise on files")]
+fn advise(file: &File, start: usize, length: usize, advice: libc::c_int) {
+    use std::os::fd::AsRawFd;
+
+    // SAFETY: the descriptor is open while `file` is borrowed, and advice changes no data.
+    unsafe { libc::posix_fadvise(file.as_raw_fd(), start as _, length as _, advice) };
+}

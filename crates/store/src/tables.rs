@@ -13,6 +13,7 @@ pub(crate) mod map;
 pub(crate) mod meta;
 pub(crate) mod page;
 pub(crate) mod pins;
+pub(crate) mod read_ahead;
 pub(crate) mod removed;
 mod residency;
 pub(crate) mod rows;

@@ -3,17 +3,17 @@
 //! A [remote viewer](zeolite_proto::Viewer::remote) must not learn of them. Counts and sums are made
 //! without reading events, so such a viewer gets those only from a store that has none.
 
-use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use heed::{RoTxn, RwTxn};
+use heed::RwTxn;
 use zeolite_proto::Seq;
 
 use crate::error::ReadError;
-use crate::system::ReadAhead;
+use crate::tables::Tables;
 use crate::tables::env::{Env, file_bytes};
+use crate::tables::map::Map;
 use crate::tables::meta::{self, LAST_SEQ};
-use crate::tables::{Tables, seq_key};
+use crate::tables::tree::TreeTxn;
 
 /// The entry of `meta` with a seq, 8 bytes, up to which all events are signed. Earlier releases do not
 /// advance it, so opening reads what they have added.
@@ -30,8 +30,8 @@ pub(crate) struct SignedThrough(AtomicU64);
 
 impl SignedThrough {
     /// Call this before the store's list of private kinds is replaced: applications leave it empty.
-    pub(crate) fn load(env: &Env, tables: &Tables) -> Result<Self, ReadError> {
-        let txn = env.read_txn()?;
+    pub(crate) fn load(env: &Env, tables: &Tables, map: &Map) -> Result<Self, ReadError> {
+        let txn = TreeTxn::begin(env, tables, map)?;
         let read = |name| meta::entry(*tables.meta, &txn, name).ok().map(u64::from_be_bytes);
         let is_large_relay = file_bytes(env) > RELAY_STORE_READ_BYTES_MAX
             && meta::private_kinds(tables, &txn).is_ok_and(|kinds| !kinds.is_empty());
@@ -69,12 +69,9 @@ impl SignedThrough {
 }
 
 /// Reads the log after this seq up to its first unsigned event, and returns the seq before that one.
-fn read_on(tables: &Tables, txn: &RoTxn<'_>, after: Seq) -> Result<u64, ReadError> {
-    let after = seq_key(after);
-    let mut read_ahead = ReadAhead::default();
-    for entry in tables.log.range(txn, &(Bound::Excluded(&after[..]), Bound::Unbounded))? {
+fn read_on(tables: &Tables, txn: &TreeTxn<'_>, after: Seq) -> Result<u64, ReadError> {
+    for entry in txn.log_after(after)? {
         let (key, value) = entry?;
-        read_ahead.before_reading(value);
         let seq = tables.log.seq_of(key)?;
         if tables.read_event(seq, value).is_ok_and(|stored| !stored.event.has_signature()) {
             return Ok(seq.0.saturating_sub(1));
@@ -107,7 +104,8 @@ mod tests {
                 writer.insert(vec![Verified::trusted(event)], Timestamp(at)).unwrap();
             }
             let (env, tables) = (&store.0.env, &store.0.tables);
-            let has_unsigned = || SignedThrough::load(env, tables).unwrap().may_have_unsigned();
+            let has_unsigned =
+                || SignedThrough::load(env, tables, &Map::default()).unwrap().may_have_unsigned();
             assert_eq!(store.0.signed_through.may_have_unsigned(), !is_signed);
             assert_eq!(has_unsigned(), !is_signed);
 

@@ -3,7 +3,6 @@
 //! Events after `indexed_through` may or may not be in LMDB's indexes. Their keys are made again;
 //! those that are there already are the same keys.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
 use heed::RoTxn;
@@ -16,16 +15,16 @@ use crate::error::{OpenError, ReadError};
 use crate::limits::RECOVERY_RUN_EVENTS;
 use crate::options::Options;
 use crate::sums;
-use crate::system::ReadAhead;
+use crate::tables::Tables;
 use crate::tables::keys::KeyMaker;
 use crate::tables::meta::Meta;
-use crate::tables::{Tables, seq_key};
+use crate::tables::tree::TreeTxn;
 
 /// Damaged records in the tail are logged and not shown. Without options, for readers beside a
 /// writer, the head has no sums: they could not follow what is removed.
 pub(crate) fn rebuild_head(
     tables: &Tables,
-    txn: &RoTxn<'_>,
+    txn: &TreeTxn<'_>,
     keys: &KeyMaker,
     options: Option<&Options>,
     meta: &Meta,
@@ -33,11 +32,9 @@ pub(crate) fn rebuild_head(
     let mut head = Head { last_seq: meta.last_seq, ..Head::default() };
     let mut chunk = Vec::with_capacity(RECOVERY_RUN_EVENTS);
     // Scans do not read the rows of old formats, so the head stands in for them.
-    let after = seq_key(if tables.rows.is_some() { Seq::ZERO } else { meta.indexed_through });
-    let mut read_ahead = ReadAhead::default();
-    for entry in tables.log.range(txn, &(Bound::Excluded(&after[..]), Bound::Unbounded))? {
+    let after = if tables.rows.is_some() { Seq::ZERO } else { meta.indexed_through };
+    for entry in txn.log_after(after)? {
         let (key, value) = entry?;
-        read_ahead.before_reading(value);
         let Ok(seq) = tables.log.seq_of(key) else {
             tracing::warn!(?key, "the log has a key that is no seq");
             continue;

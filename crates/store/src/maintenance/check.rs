@@ -111,6 +111,8 @@ struct Check<'c, 's> {
     is_unreadable: bool,
     /// The kinds that the sums count as private.
     private_kinds: Vec<Kind>,
+    /// The events of those kinds, in the order of the log.
+    private_seqs: Vec<Seq>,
     /// Tables that were read.
     walked: Vec<&'static str>,
     report: CheckReport,
@@ -131,6 +133,7 @@ impl Store {
             removed: Removed::new(tables, &snapshot.txn),
             is_unreadable: false,
             private_kinds: private_kinds(tables, &snapshot.txn)?,
+            private_seqs: Vec::new(),
             walked: Vec::new(),
             report: CheckReport::default(),
             watch,
@@ -181,7 +184,8 @@ impl Check<'_, '_> {
             let progress = CheckProgress { table: table.name, done, total };
             (check.watch)(CheckStep::Progress(progress));
         };
-        for entry in table.iter(&self.snapshot.txn)? {
+        let txn = &self.snapshot.txn;
+        for entry in txn.with_read_ahead(table, table.iter(txn)?) {
             let (key, value) = entry?;
             if table.is_well_formed(key, value) {
                 visit(self, key, value)?;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use heed::CompactionOption;
 
+use super::copy_ahead::copy_to_file;
 use crate::Store;
 use crate::error::OpenError;
 use crate::system::{create_private_dir, free_on_disk, private_file};
@@ -85,8 +86,8 @@ fn copy(env: &Env, dir: &Path, option: CompactionOption) -> Result<u64, CopyErro
     }
     check_room(env, dir, option).map_err(at(dir))?;
     let path = dir.join(DATA_FILE);
-    let mut file = private_file().create_new(true).open(&path).map_err(at(&path))?;
-    let copied = env.copy_to_file(&mut file, option).map_err(CopyError::from);
+    let file = private_file().create_new(true).open(&path).map_err(at(&path))?;
+    let copied = copy_to_file(env, &file, option).map_err(CopyError::from);
     if let Err(error) = copied.and_then(|()| file.sync_all().map_err(at(&path))) {
         // This comes first: without the file, the disk is not full any more.
         let is_disk_full = free_on_disk(dir) == Some(0);

@@ -15,8 +15,8 @@ use super::plan::{Attempt, plan};
 use super::second_index::retain_common;
 use crate::error::ReadError;
 use crate::limits::{
-    DEAD_LOOKS_MAX, PREFETCHED_RECORD_LINES, PREFETCHED_RECORDS, READ_BATCH_EVENTS,
-    SECOND_INDEX_ENTRIES_MAX,
+    DEAD_LOOKS_MAX, PREFETCHED_EVENTS_MAX, PREFETCHED_IDS_MAX, PREFETCHED_RECORD_BYTES_MAX,
+    PREFETCHED_RECORD_LINES, PREFETCHED_RECORDS, READ_BATCH_EVENTS, SECOND_INDEX_ENTRIES_MAX,
 };
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::Snapshot;
@@ -91,6 +91,8 @@ struct Stream {
     second: Vec<Group>,
     /// Entries from the feed, as far as no second index ruled them out. The next one is the last.
     candidates: Vec<Entry>,
+    /// The candidates from this position on have been fetched from the disk.
+    prefetched_from: usize,
     /// The entries that led to removed events.
     dead: u64,
     /// A match that was found in an earlier slice and not taken.
@@ -131,6 +133,7 @@ impl Stream {
             feed: plan.feed,
             second: plan.second,
             candidates: Vec::new(),
+            prefetched_from: 0,
             dead: 0,
             put_back: None,
             left,
@@ -200,6 +203,7 @@ impl Stream {
                 return Ok(Found::Ended);
             };
             if ahead.is_empty() {
+                self.prefetch_candidates(snapshot);
                 self.read_ahead(snapshot, batch, ahead)?;
             }
             self.prefetch_record(ahead, PREFETCHED_RECORDS);
@@ -213,6 +217,20 @@ impl Stream {
             if meter.is_over() {
                 return Ok(Found::Paused);
             }
+        }
+    }
+
+    /// While reads wait for the disk, fetches many batches of candidates together.
+    fn prefetch_candidates(&mut self, snapshot: &Snapshot<'_>) {
+        let end = self.candidates.len();
+        if end <= self.prefetched_from && end > READ_BATCH_EVENTS && snapshot.txn.is_cold() {
+            self.prefetched_from = end.saturating_sub(PREFETCHED_EVENTS_MAX);
+            let seqs = self.candidates[self.prefetched_from..].iter().map(|entry| entry.seq());
+            let bytes_max = match self.checksums {
+                Checksums::Verify => usize::MAX,
+                Checksums::Skip => PREFETCHED_RECORD_BYTES_MAX,
+            };
+            snapshot.txn.prefetch_log(seqs.collect(), bytes_max);
         }
     }
 
@@ -263,7 +281,13 @@ impl Stream {
             let is_in_bulk = is_compared || is_mostly_dead;
             let looks_per_match = (*looked / (*matched + 1)).max(1);
             let expected = self.left.unwrap_or(u64::MAX).saturating_mul(looks_per_match);
-            let count_max = if is_in_bulk { SECOND_INDEX_ENTRIES_MAX } else { batch };
+            let count_max = if is_in_bulk {
+                SECOND_INDEX_ENTRIES_MAX
+            } else if *matched >= READ_BATCH_EVENTS as u64 && snapshot.txn.is_cold() {
+                PREFETCHED_EVENTS_MAX
+            } else {
+                batch
+            };
             let count = expected.min(count_max as u64) as usize;
             self.candidates.reserve(batch);
             merge.next_many(snapshot, self.window, count, &mut self.candidates)?;
@@ -287,6 +311,7 @@ impl Stream {
                 *ruled_out += (taken - self.candidates.len()) as u64;
             }
             self.candidates.reverse();
+            self.prefetched_from = usize::MAX;
             self.doubt(snapshot, last)?;
             if is_in_bulk && meter.is_late() {
                 return Ok(false);
@@ -348,9 +373,14 @@ impl Stream {
     fn open(&mut self, snapshot: &Snapshot<'_>, meter: &mut Meter) -> Result<bool, ReadError> {
         if let Feed::Ids(next, found) = &mut self.feed {
             let ids: &[EventId] = self.filter.ids.as_deref().unwrap_or_default();
-            for ids in ids[*next..].chunks(READ_BATCH_EVENTS) {
-                *next += ids.len();
-                snapshot.for_each_by_id(ids, |seq, event| {
+            for batch in ids[*next..].chunks(READ_BATCH_EVENTS) {
+                // The first batch shows whether reads wait for the disk.
+                if *next % PREFETCHED_IDS_MAX == READ_BATCH_EVENTS && snapshot.txn.is_cold() {
+                    snapshot
+                        .prefetch_by_id(&ids[*next..ids.len().min(*next + PREFETCHED_IDS_MAX)])?;
+                }
+                *next += batch.len();
+                snapshot.for_each_by_id(batch, |seq, event| {
                     found.push(Entry::new(event.created_at(), &event.id(), seq));
                 })?;
                 if meter.is_late() {

@@ -1,17 +1,14 @@
 //! Reads of everything: in the order of the log, and by `created_at`.
 
-use std::ops::Bound;
-
 use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 
 use crate::Store;
 use crate::error::ReadError;
-use crate::limits::REFILL_KEYS_MAX;
+use crate::limits::{REFILL_KEYS_MAX, ROWS_WITHOUT_READ_AHEAD};
 use crate::options::{Meter, SliceBudget};
 use crate::snapshot::Snapshot;
 use crate::tables::keys::{TIMELINE_ENTRY_BYTES, TimelineEntry};
 use crate::tables::log::Stored;
-use crate::tables::seq_key;
 
 impl Store {
     /// Passes on every event with `after < seq <= through` that is still stored, in seq order,
@@ -56,10 +53,8 @@ impl Snapshot<'_> {
         let end = uncommitted().next().map_or(through, |(first, _)| through.min(Seq(first.0 - 1)));
         if after < end {
             // A key of a damaged page must not pass for the end of the range.
-            let low = seq_key(after);
-            let range = (Bound::Excluded(&low[..]), Bound::Unbounded);
             let tables = &self.inner.tables;
-            for entry in tables.log.range(&self.txn, &range)? {
+            for entry in self.txn.log_after(after)? {
                 let (key, value) = entry?;
                 self.txn.check_page_of_log_key(key)?;
                 let seq = tables.log.seq_of(key)?;
@@ -115,7 +110,11 @@ impl OldestFirst {
             snapshot.timeline_after(&self.after, &last, REFILL_KEYS_MAX, &mut entries)?;
             let next_after = entries.get(REFILL_KEYS_MAX - 1).copied();
             removed.drop_from(&mut entries, TimelineEntry::seq)?;
-            for entry in &entries {
+            for (at, entry) in entries.iter().enumerate() {
+                // Many callers want only the first few events.
+                if at == ROWS_WITHOUT_READ_AHEAD {
+                    snapshot.prefetch_events(entries[at..].iter().map(TimelineEntry::seq));
+                }
                 self.after = *entry;
                 if let Some(event) = snapshot.unless_damaged(snapshot.get(entry.seq()))? {
                     meter.count_event();

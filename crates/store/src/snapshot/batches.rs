@@ -54,6 +54,21 @@ impl Snapshot<'_> {
         Ok(events)
     }
 
+    /// Brings events into memory together, for a caller that is about to read them one by one.
+    pub(crate) fn prefetch_events(&self, seqs: impl Iterator<Item = Seq>) {
+        self.txn.prefetch_log(seqs.collect(), usize::MAX);
+    }
+
+    /// The same by id.
+    pub(crate) fn prefetch_by_id(&self, ids: &[EventId]) -> Result<(), ReadError> {
+        let mut seqs = Vec::with_capacity(ids.len());
+        for ids in ids.chunks(READ_BATCH_EVENTS) {
+            seqs.extend(self.likely_seqs(ids)?);
+        }
+        self.prefetch_events(seqs.into_iter().filter(|seq| *seq != Seq::ZERO));
+        Ok(())
+    }
+
     pub(crate) fn unless_damaged<T>(
         &self,
         read: Result<Option<T>, ReadError>,

@@ -1,16 +1,12 @@
 //! What is on disk, without the head: for data that is derived from the store and kept beside it.
 //! A failed commit takes none of this back.
 
-use std::ops::Bound;
-
 use zeolite_proto::{EventRef, Seq};
 
 use super::Snapshot;
 use crate::error::ReadError;
-use crate::system::ReadAhead;
 use crate::tables::log::Stored;
 use crate::tables::removed::RemovedBlock;
-use crate::tables::seq_key;
 
 impl Snapshot<'_> {
     /// The seq of the newest committed event.
@@ -24,14 +20,10 @@ impl Snapshot<'_> {
         &self,
         after: Seq,
     ) -> Result<impl Iterator<Item = Result<(Seq, EventRef<'_>), ReadError>>, ReadError> {
-        let (tables, low) = (&self.inner.tables, seq_key(after));
-        let entries =
-            tables.log.range(&self.txn, &(Bound::Excluded(&low[..]), Bound::Unbounded))?;
-        let mut read_ahead = ReadAhead::default();
-        let events = entries.map(move |entry| {
+        let tables = &self.inner.tables;
+        let events = self.txn.log_after(after)?.map(move |entry| {
             let (key, value) = entry?;
             self.txn.check_page_of_log_key(key)?;
-            read_ahead.before_reading(value);
             let seq = tables.log.seq_of(key)?;
             let event = tables.read_event(seq, value).and_then(Stored::verified);
             Ok(event.map_err(|damage| self.skip_damaged(seq, damage)).ok().map(|one| (seq, one)))

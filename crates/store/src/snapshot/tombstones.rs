@@ -12,8 +12,7 @@ use crate::deletion::{
 use crate::error::ReadError;
 use crate::head::batch::{TombstoneKey, tombstone_key};
 use crate::head::run::InRun;
-use crate::limits::{ADDRESS_LOOK_KEYS, OLD_TOMBSTONE_LOOK_REQUESTS, PAGE_BYTES};
-use crate::system::prefetch;
+use crate::limits::{ADDRESS_LOOK_KEYS, OLD_TOMBSTONE_LOOK_REQUESTS};
 use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{AddressKey, IndexKey};
 use crate::tables::runs::Walk;
@@ -173,24 +172,6 @@ impl Snapshot<'_> {
             }
         }
         Ok(None)
-    }
-
-    /// Reads the stored events that this one will probably replace or delete. Several threads can so
-    /// wait for the disk at once, before the one admitter and the one committer need these pages.
-    pub fn preload_for(&self, event: EventRef<'_>) -> Result<(), ReadError> {
-        let mut found = Vec::new();
-        if let Some(address) = event.address() {
-            let only_a_few_keys = || Ok(Some(Version::newest_at(Timestamp(u64::MAX))));
-            found.extend(self.newest_of(&address, |_, _| true, only_a_few_keys)?);
-        } else if event.kind() == Kind::DELETION {
-            for target in named_targets(event) {
-                if let Target::Event(id) = target {
-                    found.extend(self.by_id(&id)?);
-                }
-            }
-        }
-        prefetch(found.iter().map(|(_, event)| event.record()).filter(|it| it.len() > PAGE_BYTES));
-        Ok(())
     }
 }
 

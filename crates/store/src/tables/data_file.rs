@@ -11,12 +11,14 @@ mod walk;
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
 pub(crate) use self::walk::{KeyRange, WalkStep};
 use super::page::{HEADER_BYTES, LONG, Node, u16_at, u64_at};
+use super::read_ahead::{Pages, ReadAhead, Subtree};
 use crate::limits::SALVAGED_BYTES_MAX;
+use crate::system::will_read;
 
 /// The file that holds all tables.
 pub const DATA_FILE: &str = "data.mdb";
@@ -28,7 +30,7 @@ const MAGIC: [u8; 4] = 0xbeef_c0de_u32.to_le_bytes();
 
 pub(crate) struct DataFile {
     file: File,
-    page_bytes: usize,
+    pub(crate) page_bytes: usize,
     /// The length of the file.
     pub(crate) pages: u64,
 }
@@ -48,6 +50,7 @@ pub(crate) struct TreeRoot {
     pub(crate) rows: u64,
     /// Its branches, leaves and pages of long values.
     pub(crate) pages: u64,
+    depth: u16,
     kind: TreeKind,
 }
 
@@ -65,7 +68,12 @@ impl TreeRoot {
     fn read(description: &[u8], kind: TreeKind) -> Option<Self> {
         let counts = [u64_at(description, 8)?, u64_at(description, 16)?, u64_at(description, 24)?];
         let pages = counts.into_iter().fold(0, u64::saturating_add);
-        Some(Self { pages, rows: u64_at(description, 32)?, page: u64_at(description, 40)?, kind })
+        let (rows, page) = (u64_at(description, 32)?, u64_at(description, 40)?);
+        Some(Self { pages, rows, page, depth: u16_at(description, 6)?, kind })
+    }
+
+    pub(crate) fn subtree(self) -> Subtree {
+        Subtree { page: self.page, depth: self.depth }
     }
 }
 
@@ -117,6 +125,10 @@ impl DataFile {
 
     pub(crate) fn page(&self, number: u64) -> Option<Vec<u8>> {
         self.read(number, 0, self.page_bytes)
+    }
+
+    pub(crate) fn read_ahead(&self, root: TreeRoot) -> ReadAhead<'_> {
+        ReadAhead::new(Box::new(self), root.subtree(), &[])
     }
 
     pub(crate) fn value<'p>(&self, node: &Node<'p>) -> Option<Cow<'p, [u8]>> {
@@ -218,6 +230,17 @@ impl DataFile {
     pub(crate) fn likely_nodes(page: &[u8]) -> impl Iterator<Item = Node<'_>> {
         let offset = |entry| u16_at(page, entry).map(usize::from).filter(|offset| *offset > entry);
         (HEADER_BYTES..).step_by(2).map_while(offset).filter_map(|offset| Node::at(page, offset))
+    }
+}
+
+impl Pages for &DataFile {
+    fn page(&self, number: u64) -> Option<Cow<'_, [u8]>> {
+        DataFile::page(self, number).map(Cow::Owned)
+    }
+
+    fn request(&self, numbers: Range<u64>) {
+        let offset = |number: u64| number.min(self.pages) as usize * self.page_bytes;
+        will_read(&self.file, offset(numbers.start)..offset(numbers.end));
     }
 }
 

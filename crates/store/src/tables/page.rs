@@ -13,6 +13,8 @@ pub(crate) const HEADER_BYTES: usize = 16;
 pub(crate) const BRANCH: u16 = 1;
 pub(crate) const LEAF: u16 = 2;
 pub(crate) const LONG: u16 = 4;
+/// LMDB's own bound on the depth of a tree.
+pub(crate) const DEPTH_MAX: u16 = 32;
 /// A node's flag: its value is on pages of its own.
 const HAS_LONG_VALUE: u16 = 1;
 /// A node's flag: its value describes a table.

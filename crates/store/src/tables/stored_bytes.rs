@@ -11,6 +11,7 @@ use zeolite_proto::{EventRef, Seq};
 use super::Tables;
 use super::meta::{EXEMPT_BYTES, LAST_SEQ, STORED_BYTES};
 use super::pins::target_count;
+use super::tree::TreeTxn;
 use crate::Store;
 use crate::error::ReadError;
 use crate::limits::{
@@ -18,7 +19,6 @@ use crate::limits::{
     TIMELINE_ENTRY_BYTES_STORED,
 };
 use crate::options::Exempt;
-use crate::system::ReadAhead;
 
 /// A tombstone and its pin: two rows of 74 bytes, in pages that are about 70 % full.
 pub(crate) const DELETION_TARGET_BYTES: u64 = 210;
@@ -83,24 +83,31 @@ impl StoredBytes {
     /// Reads the sums, or adds up the log if one is missing: about half a microsecond an event.
     pub(crate) fn load(
         tables: &Tables,
-        txn: &RoTxn<'_>,
+        txn: &TreeTxn<'_>,
         exempt: Option<&Exempt>,
     ) -> Result<Self, ReadError> {
+        if let Some(sums) = Self::kept(tables, txn, exempt)? {
+            return Ok(sums);
+        }
+        let mut sums = Self::default();
+        for entry in txn.log_after(Seq::ZERO)? {
+            let (key, value) = entry?;
+            sums.add(Self::of_entry(tables, tables.log.seq_of(key)?, value, exempt));
+        }
+        Ok(sums)
+    }
+
+    /// `None` unless `meta` has both sums for this log and these rules.
+    pub(crate) fn kept(
+        tables: &Tables,
+        txn: &RoTxn<'_>,
+        exempt: Option<&Exempt>,
+    ) -> Result<Option<Self>, ReadError> {
         let kept_exempt = match exempt {
             Some(exempt) => kept(tables, txn, EXEMPT_BYTES, &exempt.rules.to_be_bytes())?,
             None => Some(0),
         };
-        if let Some((all, exempt)) = kept(tables, txn, STORED_BYTES, &[])?.zip(kept_exempt) {
-            return Ok(Self { all, exempt });
-        }
-        let mut sums = Self::default();
-        let mut read_ahead = ReadAhead::default();
-        for entry in tables.log.iter(txn)? {
-            let (key, value) = entry?;
-            read_ahead.before_reading(value);
-            sums.add(Self::of_entry(tables, tables.log.seq_of(key)?, value, exempt));
-        }
-        Ok(sums)
+        Ok(kept_sum(tables, txn)?.zip(kept_exempt).map(|(all, exempt)| Self { all, exempt }))
     }
 
     /// Writes the sums of the log as the transaction has it.
@@ -157,14 +164,40 @@ impl Store {
     /// About how many bytes the committed events take, without free pages and keys that wait to be
     /// purged: the sum of their [`event_bytes`].
     pub fn stored_bytes(&self) -> Result<u64, ReadError> {
-        let txn = self.0.env.read_txn()?;
+        let txn = self.0.read_txn()?;
         Ok(StoredBytes::load(&self.0.tables, &txn, None)?.all)
     }
 
     /// The bytes of committed events that `exempt` contains. Reads the whole log, unless the store
     /// was last written with the same [`Options::exempt`](crate::Options::exempt).
     pub fn exempt_bytes(&self, exempt: &Exempt) -> Result<u64, ReadError> {
-        let txn = self.0.env.read_txn()?;
+        let txn = self.0.read_txn()?;
         Ok(StoredBytes::load(&self.0.tables, &txn, Some(exempt))?.exempt)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::{EventParser, Timestamp, Verified};
+    use zeolite_testkit::Factory;
+
+    use super::*;
+    use crate::{Options, open};
+
+    #[test]
+    fn sums_that_opening_has_added_up_are_kept_without_a_further_commit() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_, mut admitter, mut committer) = open(dir.path(), Options::default()).unwrap();
+        let event = EventParser::new().parse(&Factory::unsigned(1).draft(0).json()).unwrap();
+        let admitted = admitter.admit(vec![Verified::trusted(event)], Timestamp(0)).unwrap();
+        committer.commit(vec![admitted.pending]).unwrap();
+        drop((admitter, committer));
+        for rules in [1, 2] {
+            let exempt = Some(Exempt { rules, contains: std::sync::Arc::new(|_| true) });
+            let options = Options { exempt: exempt.clone(), ..Options::default() };
+            let (store, ..) = open(dir.path(), options).unwrap();
+            let txn = store.0.read_txn().unwrap();
+            assert!(StoredBytes::kept(&store.0.tables, &txn, exempt.as_ref()).unwrap().is_some());
+        }
     }
 }

@@ -46,6 +46,8 @@ macro_rules! search {
     };
 }
 
+mod prefetch;
+
 /// A read transaction, and the roots of the trees that were searched in it.
 pub(crate) struct TreeTxn<'e> {
     txn: ReadTxn<'e>,

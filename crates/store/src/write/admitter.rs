@@ -1,6 +1,7 @@
 //! The admitter decides about events, numbers them and makes them visible.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use zeolite_proto::{Event, EventId, Outcome, RemovalCause, Seq, Timestamp, Verified};
@@ -15,7 +16,7 @@ use crate::error::{ReadError, WriteError};
 use crate::head::batch::{Batch, PendingBatch, RemovedEvent};
 use crate::head::run::Run;
 use crate::head::{Head, MergedRun, Rollback};
-use crate::limits::{EXPIRE_KEYS_PER_EVENT, TOMBSTONES_LOADED_PER_EVENT};
+use crate::limits::{EXPIRE_KEYS_PER_EVENT, REMOVED_EVENTS_MAX, TOMBSTONES_LOADED_PER_EVENT};
 use crate::snapshot::Snapshot;
 use crate::sums::Sums;
 use crate::sums::change::Change;
@@ -144,6 +145,7 @@ impl Admitter {
     pub fn remove(&mut self, seqs: &mut Vec<Seq>) -> Result<Admitted, WriteError> {
         self.begin()?;
         self.run(|draft, _, _| {
+            draft.snapshot.prefetch_events(seqs.iter().rev().copied().take(REMOVED_EVENTS_MAX));
             while !draft.is_spent()
                 && let Some(seq) = seqs.pop()
             {
@@ -260,6 +262,7 @@ impl Admitter {
         let mut batch = draft.finish(self.next_number);
         self.tombstones.load(&snapshot, TOMBSTONES_LOADED_PER_EVENT * outcomes.len())?;
         self.tombstones.add(&batch);
+        inner.has_tombstone_filter.store(self.tombstones.is_loaded(), Ordering::Relaxed);
         batch.dead_pins = dead_pins;
         batch.rollbacks = self.rollback.count;
         let run = (!batch.events.is_empty()).then(|| {
@@ -356,6 +359,8 @@ fn remove_expired(draft: &mut Draft<'_>, now: Timestamp, max: usize) -> Result<b
     let snapshot = draft.snapshot;
     let keys_max = max.saturating_mul(EXPIRE_KEYS_PER_EVENT);
     let (mut removed, mut keys) = (0, 0);
+    let due = snapshot.expired_keys(now)?.take(max.min(REMOVED_EVENTS_MAX));
+    snapshot.prefetch_events(due.map_while(Result::ok).map(|key| key.seq()));
     for key in snapshot.expired_keys(now)? {
         let key = key?;
         if removed == max || keys == keys_max || draft.is_spent() {

@@ -72,7 +72,7 @@ impl Committer {
         meta: &Meta,
     ) -> Result<Self, OpenError> {
         let inner = Arc::clone(&store.0);
-        let txn = inner.env.read_txn()?;
+        let txn = inner.read_txn()?;
         let free_space = FreeSpace::measure(&inner, &txn, &inner.head.load(), 0)?;
         let exempt = inner.options.exempt.as_ref();
         let stored_bytes = StoredBytes::load(&inner.tables, &txn, exempt)?;
@@ -81,7 +81,17 @@ impl Committer {
         // The count of the runs misses events that were removed during a merge, or after a crash in a drain.
         let removed = runs.removed.max(u64::from(!inner.tables.removed.is_empty(&txn)?));
         let now = Instant::now();
+        let was_recounted = StoredBytes::kept(&inner.tables, &txn, exempt)?.is_none();
         drop(txn);
+        if was_recounted
+            && meta.last_seq > Seq::ZERO
+            && inner.map.damage().is_none()
+            && let Err(error) = save_totals(&inner, stored_bytes, meta.last_seq)
+        {
+            // A full store must open, and its next commit saves them. But LMDB refuses all further
+            // transactions after some failures.
+            inner.env.read_txn().map_err(|_| error)?;
+        }
         inner.set_free_space(free_space);
         Ok(Self {
             indexed_through: meta.indexed_through,
@@ -434,6 +444,15 @@ impl Committer {
             head.roll_back(self.durable, vanishing);
         });
     }
+}
+
+/// Saves what opening has learnt from a walk over the whole log. Each reader of these totals would
+/// otherwise repeat that walk until an event arrives.
+fn save_totals(inner: &Inner, stored_bytes: StoredBytes, last_seq: Seq) -> Result<(), ReadError> {
+    let mut txn = inner.env.write_txn()?;
+    stored_bytes.write(&inner.tables, &mut txn, inner.options.exempt.as_ref())?;
+    inner.signed_through.write(&inner.tables, &mut txn, last_seq)?;
+    Ok(txn.commit()?)
 }
 
 /// Takes an event out of the log. Its entries in the runs on disk stay there until a merge or a sweep.

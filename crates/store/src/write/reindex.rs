@@ -3,11 +3,9 @@
 //! Each part of the log becomes a run, as in a drain, and `indexed_through` follows. So the store is sound after
 //! every commit, and an interrupted conversion continues where it was.
 
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-use heed::RoTxn;
 use zeolite_proto::Seq;
 
 use super::merge::Merge;
@@ -18,19 +16,25 @@ use crate::limits::{
     FLUSH_ALL_KEYS, FLUSH_KEYS_MIN_DEFAULT, REINDEX_PART_BYTES, REINDEX_PROGRESS_INTERVAL,
 };
 use crate::options::Options;
-use crate::system::ReadAhead;
+use crate::tables::Tables;
 use crate::tables::env::Env;
 use crate::tables::keys::{INDEX_KEY_BYTES, KeyMaker, TIMELINE_ENTRY_BYTES};
+use crate::tables::map::Map;
 use crate::tables::meta::{self, CONVERTING, INDEXED_THROUGH, Meta, put_seq};
 use crate::tables::runs::DiskRuns;
+use crate::tables::tree::TreeTxn;
 use crate::tables::upgrade::room::keys_max;
-use crate::tables::{Tables, seq_key};
 
 /// Entries take up to four times their size while they are gathered and sorted, or merged and written.
 const WORKING_COPIES: usize = 4;
 
 /// Does nothing unless the store is being converted.
-pub(crate) fn reindex(env: &Env, tables: &Tables, options: &Options) -> Result<(), OpenError> {
+pub(crate) fn reindex(
+    env: &Env,
+    tables: &Tables,
+    map: &Map,
+    options: &Options,
+) -> Result<(), OpenError> {
     let txn = env.read_txn()?;
     if !meta::is_converting(*tables.meta, &txn)? {
         return Ok(());
@@ -41,7 +45,7 @@ pub(crate) fn reindex(env: &Env, tables: &Tables, options: &Options) -> Result<(
     drop(txn);
     let mut reported = Instant::now();
     loop {
-        let txn = env.read_txn()?;
+        let txn = TreeTxn::begin(env, tables, map)?;
         let Some(run) = next_part(tables, &txn, &keys, indexed_through, options)? else { break };
         drop(txn);
         indexed_through = run.last_seq;
@@ -67,7 +71,7 @@ pub(crate) fn reindex(env: &Env, tables: &Tables, options: &Options) -> Result<(
 /// The keys of the next events after `after`. Damaged records are logged and left out.
 fn next_part(
     tables: &Tables,
-    txn: &RoTxn<'_>,
+    txn: &TreeTxn<'_>,
     keys: &KeyMaker,
     after: Seq,
     options: &Options,
@@ -75,10 +79,8 @@ fn next_part(
     let mut events = Vec::new();
     let mut bytes = 0;
     let mut entry_bytes = 0;
-    let mut read_ahead = ReadAhead::default();
-    for row in tables.log.range(txn, &(Bound::Excluded(&seq_key(after)[..]), Bound::Unbounded))? {
+    for row in txn.log_after(after)? {
         let (key, value) = row?;
-        read_ahead.before_reading(value);
         match tables.log.seq_of(key).map(|seq| (seq, tables.read_event(seq, value))) {
             Ok((seq, Ok(stored))) => {
                 entry_bytes += keys_max(stored.event) * INDEX_KEY_BYTES + TIMELINE_ENTRY_BYTES;

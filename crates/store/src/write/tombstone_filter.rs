@@ -53,6 +53,10 @@ impl TombstoneFilter {
         Ok(())
     }
 
+    pub(super) fn is_loaded(&self) -> bool {
+        self.next_row.is_none()
+    }
+
     /// Must be called with every batch.
     pub(super) fn add(&mut self, batch: &Batch) {
         batch.tombstones.iter().for_each(|key| self.insert(key));

@@ -42,6 +42,7 @@ impl Job {
             Step::Lookup.count(1);
             Step::Key.count(keys.len());
             *looks_left = looks_left.saturating_sub(keys.len().max(VANISH_WALK_COST));
+            snapshot.prefetch_events(keys.iter().map(IndexKey::seq));
             for key in &keys {
                 if draft.is_spent() {
                     return Ok(false);

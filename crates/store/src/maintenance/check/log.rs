@@ -73,6 +73,9 @@ impl Check<'_, '_> {
         if seq > self.meta.last_seq {
             self.add(Problem::PastLast(seq));
         }
+        if self.private_kinds.contains(&event.kind()) {
+            self.private_seqs.push(seq);
+        }
         if self.removed.contains(seq)? {
             self.add(Problem::MarkedAsRemoved(seq));
         }

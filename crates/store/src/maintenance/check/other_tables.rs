@@ -38,7 +38,7 @@ impl Check<'_, '_> {
             self.entries::<TimelineEntry>(timeline_rows, |check, entry| {
                 if check.is_settled(entry.seq(), Problem::DanglingInTimeline)? {
                     timeline.add(&entry.0);
-                    let item = check.sum_item(&entry)?;
+                    let item = check.sum_item(&entry);
                     while sums.get(at + 1).is_some_and(|next| next.edge <= item.key) {
                         at += 1;
                     }
@@ -162,13 +162,9 @@ impl Check<'_, '_> {
         Ok(buckets)
     }
 
-    fn sum_item(&self, entry: &TimelineEntry) -> Result<SumItem, ReadError> {
-        let is_private = !self.private_kinds.is_empty()
-            && match self.snapshot.get(entry.seq()) {
-                Err(ReadError::Damaged { .. }) => false,
-                event => event?.is_some_and(|it| self.private_kinds.contains(&it.kind())),
-            };
-        Ok(SumItem { key: ItemKey::of_entry(entry), is_private })
+    fn sum_item(&self, entry: &TimelineEntry) -> SumItem {
+        let is_private = self.private_seqs.binary_search(&entry.seq()).is_ok();
+        SumItem { key: ItemKey::of_entry(entry), is_private }
     }
 
     /// Reads the archive, then its index.

@@ -6,10 +6,7 @@
 use std::ops::ControlFlow;
 
 use super::{DataFile, NO_PAGE, TreeKind, TreeRoot};
-use crate::tables::page::{BRANCH, HEADER_BYTES, LEAF, Node, u16_at, u64_at};
-
-/// LMDB's own bound.
-const DEPTH_MAX: u32 = 32;
+use crate::tables::page::{BRANCH, DEPTH_MAX, HEADER_BYTES, LEAF, Node, u16_at, u64_at};
 
 pub(crate) enum WalkStep<'a> {
     /// A sound page, before its rows.
@@ -37,7 +34,14 @@ impl DataFile {
         if root.page == NO_PAGE {
             return ControlFlow::Continue(());
         }
-        self.walk_below(root.page, root.kind, KeyRange { start: None, end: None }, 0, visit)
+        let mut read_ahead = self.read_ahead(root);
+        let everything = KeyRange { start: None, end: None };
+        self.walk_below(root.page, root.kind, everything, 0, &mut |step| {
+            if matches!(step, WalkStep::Row(_)) {
+                read_ahead.on_row();
+            }
+            visit(step)
+        })
     }
 
     fn walk_below<B>(
@@ -45,7 +49,7 @@ impl DataFile {
         number: u64,
         kind: TreeKind,
         keys: KeyRange<'_>,
-        depth: u32,
+        depth: u16,
         visit: &mut Visit<'_, B>,
     ) -> ControlFlow<B> {
         let page = self.page(number).unwrap_or_default();

@@ -1,13 +1,17 @@
 //! Walks that merge the entries of runs on disk and in memory.
 
-use std::ops::Range;
+use std::ops::{Bound, Range};
+use std::time::Instant;
 
 use heed::RoTxn;
 
 use super::block::Block;
 use super::{BlockKey, RunEntry, block};
 use crate::error::ReadError;
-use crate::limits::{WALK_BUFFER_ENTRIES_MAX, WALK_BUFFER_ENTRIES_MIN};
+use crate::limits::{
+    PREFETCHED_BLOCKS, SLOW_PAGE, WALK_BUFFER_ENTRIES_MAX, WALK_BUFFER_ENTRIES_MIN,
+};
+use crate::system::prefetch;
 use crate::tables::{Table, Tables};
 
 /// A walk over a range of the entries of several runs, in order, each once.
@@ -229,10 +233,32 @@ impl<'t, T: RunEntry> Source<'t, T> {
     fn advance(&self, part: &mut Part<'t, T>) -> Result<bool, ReadError> {
         while part.left.is_empty() {
             let Some((run, from)) = part.next_block.take() else { return Ok(false) };
+            let start = Instant::now();
             let Some(next) = self.next_part(run, &from)? else { return Ok(false) };
+            if next.next_block.is_some() && start.elapsed() >= SLOW_PAGE {
+                self.prefetch_beyond(run, &next.block.first())?;
+            }
             (part.block, part.left, part.next_block) = (next.block, next.left, next.next_block);
         }
         Ok(true)
+    }
+
+    /// Starts to read the next blocks of a run. LMDB finds a block without reading it.
+    fn prefetch_beyond(&self, run: u32, from: &T) -> Result<(), heed::Error> {
+        let key = BlockKey::new(run, from);
+        let from = Bound::Excluded(key.as_bytes());
+        let rows: Vec<_> = if self.is_backward {
+            let rows = self.table.rev_range(self.txn, &(Bound::Unbounded, from))?;
+            rows.take(PREFETCHED_BLOCKS).collect::<Result<_, _>>()?
+        } else {
+            let rows = self.table.range(self.txn, &(from, Bound::Unbounded))?;
+            rows.take(PREFETCHED_BLOCKS).collect::<Result<_, _>>()?
+        };
+        let rows = rows.into_iter().filter(|(key, _)| key.starts_with(&run.to_be_bytes()));
+        let mut blocks: Vec<_> = rows.map(|(_, block)| block).collect();
+        blocks.sort_unstable_by_key(|block| block.as_ptr());
+        prefetch(blocks);
+        Ok(())
     }
 
     /// Fills the empty buffer of a part. False at its end.

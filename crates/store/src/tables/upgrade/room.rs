@@ -4,18 +4,20 @@
 use std::path::Path;
 
 use heed::RoTxn;
-use zeolite_proto::EventRef;
+use zeolite_proto::{EventRef, Seq};
 
 use crate::error::{OpenError, ReadError};
 use crate::limits::{
     FLUSH_ALL_KEYS, INDEX_ENTRY_BYTES, KEYS_PER_PLAIN_EVENT, PAGE_BYTES,
     TIMELINE_ENTRY_BYTES_STORED,
 };
-use crate::system::{ReadAhead, free_on_disk};
+use crate::system::free_on_disk;
 use crate::tables::env::{Env, file_bytes, page_bytes};
+use crate::tables::map::Map;
 use crate::tables::meta::FORMAT_VERSION;
 use crate::tables::rows::RowTables;
 use crate::tables::stored_bytes::kept_sum;
+use crate::tables::tree::TreeTxn;
 use crate::tables::{Table, Tables};
 
 /// Pages for what each commit copies: branches, `meta` and LMDB's own tables.
@@ -26,7 +28,8 @@ const FREE_LIST_BYTES_PER_PAGE: usize = 3 * 8;
 
 /// Fails unless the conversion fits. `tables` are those of the old format. It writes nothing.
 pub(crate) fn check(dir: &Path, env: &Env, tables: &Tables) -> Result<(), OpenError> {
-    let txn = env.read_txn()?;
+    let map = Map::locate(env, tables)?;
+    let txn = TreeTxn::begin(env, tables, &map)?;
     let sizes = Sizes::read(env, tables, &txn)?;
     let on_disk = free_on_disk(dir).unwrap_or(usize::MAX);
     let in_map = env.info().map_size.saturating_sub(sizes.file);
@@ -97,12 +100,10 @@ pub(crate) fn keys_max(event: EventRef<'_>) -> usize {
 }
 
 /// The size of the new index if its keys pack badly. Damaged records get no keys.
-fn index_bytes(tables: &Tables, txn: &RoTxn<'_>) -> Result<usize, ReadError> {
+fn index_bytes(tables: &Tables, txn: &TreeTxn<'_>) -> Result<usize, ReadError> {
     let mut bytes = 0;
-    let mut read_ahead = ReadAhead::default();
-    for row in tables.log.iter(txn)? {
+    for row in txn.log_after(Seq::ZERO)? {
         let (key, value) = row?;
-        read_ahead.before_reading(value);
         if let Ok(seq) = tables.log.seq_of(key)
             && let Ok(stored) = tables.read_event(seq, value)
         {
