@@ -19,6 +19,7 @@ mod scan;
 mod schema;
 mod search;
 mod segment;
+mod segments;
 mod space;
 mod time_blocks;
 mod timer;

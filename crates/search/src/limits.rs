@@ -93,7 +93,7 @@ pub(crate) const RECENT_ENTRY_BYTES: usize = 256;
 
 // Indexing.
 
-/// A commit follows after this time, this many events, or this much memory, whichever is first.
+/// A commit follows after this time, this many events for each thread, or this much memory, whichever is first.
 pub(crate) const COMMIT_PERIOD: Duration = Duration::from_secs(2);
 pub(crate) const COMMIT_EVENTS_MAX: u64 = 50_000;
 pub(crate) const COMMIT_BYTES_MAX: usize = 24 << 20;
@@ -109,6 +109,14 @@ pub(crate) const BULK_EVENTS_PER_S: f64 = 10_000.0;
 
 /// Events that are read in one transaction of the store.
 pub(crate) const SLICE_EVENTS: usize = 256;
+
+/// Bytes of searched events that a thread takes from the log at once. Their entries take up to 2 MB.
+pub(crate) const SLICE_BYTES: usize = 128 << 10;
+
+/// A backlog gets a thread for so many events, as long as there are cores. The threads share
+/// [`COMMIT_BYTES_MAX`], so more of them would write smaller segments and cause more merges.
+pub(crate) const BACKLOG_EVENTS_PER_THREAD: u64 = 10_000;
+pub(crate) const INDEXER_THREADS_MAX: u64 = 4;
 
 /// Disk space without which no commit begins: enough for the longest text, and a block for each file.
 pub(crate) const COMMIT_DISK_BYTES_MIN: usize = 192 << 10;

@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use tantivy::indexer::{AddOperation, IndexWriterOptions, LogMergePolicy, SegmentWriter};
+use tantivy::indexer::{IndexWriterOptions, LogMergePolicy};
 use tantivy::{Index, IndexSettings, IndexWriter, ReloadPolicy, TantivyError};
-use zeolite_proto::{EventRef, Seq, Timestamp};
+use zeolite_proto::{Seq, Timestamp};
 use zeolite_store::{RemovedBlock, create_private_dir};
 
 use super::checkpoint::{Checkpoint, Gap};
@@ -19,13 +19,10 @@ use super::followers::FollowerCounter;
 use super::pace::Pace;
 use super::removals::{self, Removals};
 use super::schema::{Segment, register_tokenizer, schema};
+use super::segments::add_segments;
 use super::space::{FittingMerges, drop_segment, segment_to_drop};
 use super::{DAMAGED, IndexError, Result, SearchIndex, View, catch_panic};
-use crate::document::Document;
-use crate::limits::{
-    BULK_EVENTS_PER_S, COMMIT_BYTES_MAX, COMMIT_EVENTS_MAX, COMMIT_PERIOD, MERGED_DOCUMENTS_MAX,
-    RETRY_PERIOD, SLICE_EVENTS,
-};
+use crate::limits::{BULK_EVENTS_PER_S, COMMIT_PERIOD, MERGED_DOCUMENTS_MAX, RETRY_PERIOD};
 
 pub struct Indexer {
     index: Arc<SearchIndex>,
@@ -50,7 +47,11 @@ impl Indexer {
             let newest = self.index.store.last_seq();
             let new_events = newest.0.saturating_sub(self.index.indexed_through().0);
             let can_wait = !is_unfinished && !self.needs_repair() && pace.defers(new_events, start);
-            if growth.is_bulk_load(newest, start) || can_wait {
+            if growth.is_bulk_load(newest, start) {
+                self.index.sleep_unless_closed(Growth::PERIOD_MIN);
+                continue;
+            }
+            if can_wait {
                 self.index.sleep_unless_closed(COMMIT_PERIOD);
                 continue;
             }
@@ -141,11 +142,11 @@ struct Growth {
 
 impl Growth {
     /// Over a shorter time, one batch would look like a bulk load.
-    const SECONDS_MIN: f64 = 0.5;
+    const PERIOD_MIN: Duration = Duration::from_millis(500);
 
     fn is_bulk_load(&mut self, newest: Seq, now: Instant) -> bool {
         self.last.replace((newest, now)).is_some_and(|(seq, time)| {
-            let seconds = (now - time).as_secs_f64().max(Self::SECONDS_MIN);
+            let seconds = (now - time).max(Self::PERIOD_MIN).as_secs_f64();
             newest.0.saturating_sub(seq.0) as f64 > BULK_EVENTS_PER_S * seconds
         })
     }
@@ -235,7 +236,7 @@ impl Writer {
     fn add_new_events(&mut self, index: &SearchIndex, newest: Seq) -> Result<()> {
         let checkpoint = &mut self.checkpoint;
         let after = checkpoint.through;
-        let through = add_segment(&self.tantivy, index, after, newest.0, |seq, event| {
+        let through = add_segments(&self.tantivy, index, after, newest.0, |seq, event| {
             checkpoint.add_anchor(seq, event);
             Ok(true)
         })?;
@@ -246,7 +247,7 @@ impl Writer {
     /// Indexes a part of the gap. Segments overlap, so the index may still have some of its events.
     fn backfill(&mut self, index: &SearchIndex, gap: Gap) -> Result<()> {
         let (mut block, mut indexed) = (None, BTreeSet::new());
-        let after = add_segment(&self.tantivy, index, gap.after, gap.through, |seq, _| {
+        let after = add_segments(&self.tantivy, index, gap.after, gap.through, |seq, _| {
             let number = RemovedBlock::number_of(seq);
             if block.replace(number) != Some(number) {
                 indexed = removals::indexed_in_block(index, number)?;
@@ -266,59 +267,6 @@ impl Writer {
         self.tantivy.garbage_collect_files().wait()?;
         Ok(())
     }
-}
-
-/// Adds one segment with the wanted events above `after`, and returns the last `Seq` that it has read.
-/// The segment may end before `end`, or a little past it.
-///
-/// This thread does the work: `IndexWriter::add_document` would queue 10,000 events of any size.
-fn add_segment(
-    tantivy: &IndexWriter,
-    index: &SearchIndex,
-    after: u64,
-    end: u64,
-    mut is_wanted: impl FnMut(Seq, EventRef<'_>) -> Result<bool>,
-) -> Result<u64> {
-    let (start, segment) = (Instant::now(), tantivy.new_segment());
-    let (mut through, end) = (after, end.min(after + COMMIT_EVENTS_MAX));
-    // A text of unique short words takes a multiple of its size.
-    let (mut record_bytes, record_bytes_max) = (0, index.space.spare_bytes() / 4);
-    let mut writer = None;
-    let mut is_full = false;
-    while through < end && !is_full && start.elapsed() < COMMIT_PERIOD {
-        let snapshot = index.store.snapshot()?;
-        let mut events = snapshot.committed_log(Seq(through))?;
-        for _ in 0..SLICE_EVENTS {
-            check_open(index)?;
-            let Some((seq, event)) = events.next().transpose()? else {
-                through = snapshot.committed_seq()?.0;
-                break;
-            };
-            through = seq.0;
-            if !is_wanted(seq, event)? {
-                continue;
-            }
-            let entry = index.keys.entry(seq, &Document::new(event, &index.kinds));
-            let Some(document) = entry else { continue };
-            let writer = match &mut writer {
-                Some(writer) => writer,
-                // The number only sets the first size of a hash table.
-                None => writer.insert(SegmentWriter::for_segment(1 << 20, segment.clone())?),
-            };
-            writer.add_document(AddOperation { opstamp: 0, document })?;
-            record_bytes += event.record().len();
-            is_full = writer.mem_usage() >= COMMIT_BYTES_MAX || record_bytes >= record_bytes_max;
-            if is_full {
-                break;
-            }
-        }
-    }
-    if let Some(writer) = writer {
-        let meta = tantivy.index().new_segment_meta(segment.id(), writer.max_doc());
-        writer.finalize()?;
-        tantivy.add_segment(meta)?;
-    }
-    Ok(through)
 }
 
 /// Opens the index on disk for searches, if it fits the store.
@@ -385,14 +333,12 @@ fn has_merged(index: &SearchIndex, files: &Index) -> Result<bool> {
     Ok(index.view().segments.iter().any(|old| !current.contains(&old.reader.segment_id())))
 }
 
-fn check_open(index: &SearchIndex) -> io::Result<()> {
+pub(super) fn check_open(index: &SearchIndex) -> io::Result<()> {
     if index.is_closed() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

@@ -96,10 +96,9 @@ impl Segment {
             Pass::Newest { since, until } => since..=until,
             _ => filter.since.unwrap_or_default().0..=filter.until.map_or(u64::MAX, |at| at.0),
         };
-        let docs = self.time_blocks.entries(&self.times, &times);
-        if docs.is_empty() {
-            return Ok(());
-        }
+        let ranges = self.time_blocks.entries(&self.times, &times);
+        let Some((first, last)) = ranges.first().zip(ranges.last()) else { return Ok(()) };
+        let docs = first.start..last.end;
         for length in Length::ALL {
             let mut walk = Walk::open(self, ranker, keys, pass, length, times.clone())?;
             walk.doc = docs.start;
@@ -109,8 +108,11 @@ impl Segment {
             for list in key_lists(filter) {
                 walk.conditions.push(self.any_of(&list, &docs, keys, timer).await?);
             }
-            while walk.doc < docs.end && timer.allows(Stage::Index).await {
-                walk.advance(docs.end, candidates);
+            for range in &ranges {
+                walk.doc = walk.doc.max(range.start);
+                while walk.doc < range.end && timer.allows(Stage::Index).await {
+                    walk.advance(range.end, candidates);
+                }
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Which entries of a segment can lie in a span of time.
 //!
-//! Entries are in the order of their arrival, which is mostly that of their times or its reverse. So a
-//! search for the newest matches reads only a small part of a segment.
+//! Entries are in the order of their arrival, which is mostly that of their times or its reverse, and a
+//! merge joins several such series. So a search for the newest matches reads only small parts of a segment.
 
 use std::ops::{Range, RangeInclusive};
 use std::sync::{Arc, OnceLock};
@@ -17,25 +17,32 @@ use crate::limits::TIME_BLOCK_ENTRIES;
 pub(super) struct TimeBlocks(Arc<OnceLock<Vec<RangeInclusive<u64>>>>);
 
 impl TimeBlocks {
-    /// A range that has all entries of the `wanted` times.
+    /// Ascending ranges that have all entries of the `wanted` times.
     pub(super) fn entries(
         &self,
         times: &Column<u64>,
         wanted: &RangeInclusive<u64>,
-    ) -> Range<DocId> {
+    ) -> Vec<Range<DocId>> {
         let overlaps = |span: &RangeInclusive<u64>| {
             span.start() <= wanted.end() && wanted.start() <= span.end()
         };
         if !overlaps(&(times.min_value()..=times.max_value())) {
-            return 0..0;
+            return Vec::new();
         }
         if wanted.contains(&times.min_value()) && wanted.contains(&times.max_value()) {
-            return 0..times.num_docs();
+            return Vec::from_iter(Some(0..times.num_docs()));
         }
         let blocks = self.0.get_or_init(|| read_blocks(times));
-        let first = blocks.iter().position(overlaps).unwrap_or(0) as DocId;
-        let end = blocks.iter().rposition(overlaps).map_or(0, |last| last + 1) as DocId;
-        first * TIME_BLOCK_ENTRIES..times.num_docs().min(end * TIME_BLOCK_ENTRIES)
+        let mut ranges: Vec<Range<DocId>> = Vec::new();
+        for (number, _) in (0..).zip(blocks).filter(|(_, span)| overlaps(span)) {
+            let start = number * TIME_BLOCK_ENTRIES;
+            let end = times.num_docs().min(start + TIME_BLOCK_ENTRIES);
+            match ranges.last_mut() {
+                Some(last) if last.end == start => last.end = end,
+                _ => ranges.push(start..end),
+            }
+        }
+        ranges
     }
 }
 

@@ -77,8 +77,19 @@ impl Tokeniser {
         self.separate();
     }
 
+    /// Nothing composes across a space, so the many ASCII words of a text can skip the slow normaliser.
     fn push_normalised(&mut self, text: &str) {
-        for character in text.nfkc() {
+        for word in text.split_inclusive(' ') {
+            if word.is_ascii() {
+                self.push_while_there_is_room(word.chars());
+            } else {
+                self.push_while_there_is_room(word.nfkc());
+            }
+        }
+    }
+
+    fn push_while_there_is_room(&mut self, characters: impl Iterator<Item = char>) {
+        for character in characters {
             if self.units.len() >= UNITS_BYTES_MAX && self.mode == Mode::Bounded {
                 break;
             }

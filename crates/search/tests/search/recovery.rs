@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use zeolite_proto::{Kind, Seq};
 use zeolite_search::{SearchIndex, SearchKinds};
 use zeolite_store::DATA_FILE;
@@ -172,4 +172,21 @@ fn folder_that_is_deleted_or_unwritable_while_open_is_rebuilt() {
     }
     fs::remove_file(&folder).unwrap();
     assert!(answers(&mut world) == expected);
+}
+
+/// Each word is in one note of each few hundred, so a lost or repeated slice of the log shows.
+#[test]
+fn backlog_that_threads_share_is_indexed_exactly_once() {
+    let mut factory = Factory::unsigned(1);
+    let note = |at: u64| factory.note(0, TIME - 30_000 + at, &format!("w{} n{at}", at % 50));
+    let notes: Vec<_> = (0..25_000).map(note).collect();
+    let mut world = World::with(&notes);
+    world.catch_up();
+    for word in [0, 17, 49] {
+        let mut found = world.ask(&[json!({"search": format!("w{word}"), "limit": 1_000})]);
+        let mut expected: Vec<_> = notes.iter().skip(word).step_by(50).map(id_of).collect();
+        found.sort();
+        expected.sort();
+        assert_eq!(found, expected, "w{word}");
+    }
 }

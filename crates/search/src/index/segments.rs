@@ -1,0 +1,143 @@
+//! Turns a stretch of the log into new segments. A backlog is shared among several threads, each of
+//! which writes its own segment.
+//!
+//! These threads do the work themselves: `IndexWriter::add_document` would queue 10,000 events of any size.
+
+use std::panic::resume_unwind;
+use std::thread;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use tantivy::IndexWriter;
+use tantivy::indexer::{AddOperation, SegmentWriter};
+use zeolite_proto::{Event, EventRef, Seq};
+
+use super::indexer::check_open;
+use super::{Result, SearchIndex};
+use crate::document::Document;
+use crate::limits::{
+    BACKLOG_EVENTS_PER_THREAD, COMMIT_BYTES_MAX, COMMIT_EVENTS_MAX, COMMIT_PERIOD,
+    INDEXER_THREADS_MAX, SLICE_BYTES, SLICE_EVENTS,
+};
+
+/// Indexes the wanted events above `after`, and returns the last `Seq` that it has read. That may be
+/// before `end`, or a little past it. `is_wanted` sees the events in order.
+pub(super) fn add_segments(
+    tantivy: &IndexWriter,
+    index: &SearchIndex,
+    after: u64,
+    end: u64,
+    is_wanted: impl FnMut(Seq, EventRef<'_>) -> Result<bool> + Send,
+) -> Result<u64> {
+    let threads = threads_for(end.saturating_sub(after));
+    let source = Mutex::new(Source {
+        index,
+        is_wanted,
+        through: after,
+        end: end.min(after + threads * COMMIT_EVENTS_MAX),
+        deadline: Instant::now() + COMMIT_PERIOD,
+        // A text of unique short words takes a multiple of its size.
+        record_bytes_left: index.space.spare_bytes() / 4,
+        memory_bytes: 0,
+    });
+    thread::scope(|scope| {
+        let write = || write_segment(tantivy, index, &source);
+        let spawn = |_| thread::Builder::new().name("indexer".into()).spawn_scoped(scope, write);
+        let helpers: Vec<_> = (1..threads).flat_map(spawn).collect();
+        let mut result = write();
+        for helper in helpers {
+            result = result.and(helper.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        }
+        result
+    })?;
+    Ok(source.into_inner().through)
+}
+
+fn threads_for(backlog: u64) -> u64 {
+    let wanted = (backlog / BACKLOG_EVENTS_PER_THREAD).min(INDEXER_THREADS_MAX);
+    if wanted <= 1 {
+        return 1;
+    }
+    wanted.min(thread::available_parallelism().map_or(1, usize::from) as u64)
+}
+
+/// Hands out the log in slices. Every slice is indexed in full, so the segments leave no gap.
+struct Source<'a, F> {
+    index: &'a SearchIndex,
+    is_wanted: F,
+    through: u64,
+    end: u64,
+    deadline: Instant,
+    /// What the free disk space allows.
+    record_bytes_left: usize,
+    /// Of all unfinished segments together.
+    memory_bytes: usize,
+}
+
+impl<F: FnMut(Seq, EventRef<'_>) -> Result<bool>> Source<'_, F> {
+    /// The next events of searched kinds. `None` when it is time to commit.
+    fn next_slice(&mut self) -> Result<Option<Vec<(Seq, Event)>>> {
+        let is_full = self.memory_bytes >= COMMIT_BYTES_MAX || self.record_bytes_left == 0;
+        if self.through >= self.end || is_full || Instant::now() >= self.deadline {
+            return Ok(None);
+        }
+        check_open(self.index)?;
+        let snapshot = self.index.store.snapshot()?;
+        let mut events = snapshot.committed_log(Seq(self.through))?;
+        let (mut slice, mut bytes) = (Vec::new(), 0);
+        for _ in 0..SLICE_EVENTS {
+            let Some((seq, event)) = events.next().transpose()? else {
+                self.through = snapshot.committed_seq()?.0;
+                break;
+            };
+            self.through = seq.0;
+            if (self.is_wanted)(seq, event)?
+                && Document::new(event, &self.index.kinds).has_searched_kind()
+            {
+                slice.push((seq, Event::from_stored(event)));
+                bytes += event.record().len();
+                if bytes >= SLICE_BYTES.min(self.record_bytes_left) {
+                    break;
+                }
+            }
+        }
+        self.record_bytes_left = self.record_bytes_left.saturating_sub(bytes);
+        Ok(Some(slice))
+    }
+}
+
+fn write_segment(
+    tantivy: &IndexWriter,
+    index: &SearchIndex,
+    source: &Mutex<Source<'_, impl FnMut(Seq, EventRef<'_>) -> Result<bool>>>,
+) -> Result<()> {
+    let segment = tantivy.new_segment();
+    let mut writer: Option<SegmentWriter> = None;
+    let mut counted_bytes = 0;
+    loop {
+        let memory_bytes = writer.as_ref().map_or(0, SegmentWriter::mem_usage);
+        let slice = {
+            let mut source = source.lock();
+            source.memory_bytes = source.memory_bytes + memory_bytes - counted_bytes;
+            source.next_slice()?
+        };
+        counted_bytes = memory_bytes;
+        let Some(slice) = slice else { break };
+        for (seq, event) in slice {
+            let entry = index.keys.entry(seq, &Document::new(event.view(), &index.kinds));
+            let Some(document) = entry else { continue };
+            let writer = match &mut writer {
+                Some(writer) => writer,
+                // The number only sets the first size of a hash table.
+                None => writer.insert(SegmentWriter::for_segment(1 << 20, segment.clone())?),
+            };
+            writer.add_document(AddOperation { opstamp: 0, document })?;
+        }
+    }
+    if let Some(writer) = writer {
+        let meta = tantivy.index().new_segment_meta(segment.id(), writer.max_doc());
+        writer.finalize()?;
+        tantivy.add_segment(meta)?;
+    }
+    Ok(())
+}
