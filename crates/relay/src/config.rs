@@ -9,7 +9,7 @@ mod resolve;
 mod tables;
 #[cfg(test)]
 mod tests;
-mod usable_memory;
+pub(crate) mod usable_memory;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

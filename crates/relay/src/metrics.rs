@@ -66,6 +66,8 @@ series! {
     cpu_seconds: Gauge = "process_cpu_seconds_total",
     /// Open file descriptors, including sockets
     open_fds: Gauge = "process_open_fds",
+    /// Times that a thread had to wait for a page to be read from disk (major page faults)
+    major_faults: Counter = "process_major_page_faults_total",
     /// Limit on open file descriptors
     max_fds: Gauge = "process_max_fds",
     /// Events received from clients, regardless of the outcome

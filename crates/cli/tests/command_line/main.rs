@@ -20,6 +20,8 @@ mod import_outcomes;
 mod init;
 mod invitations;
 mod kept_ephemerals;
+#[cfg(target_os = "linux")]
+mod large_store;
 mod late_logins;
 mod limits;
 mod logs;

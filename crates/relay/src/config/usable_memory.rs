@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 /// As of the first call, so that a configuration means the same at each reload. `None` on systems without
 /// `/proc`.
-pub(super) fn bytes() -> Option<usize> {
+pub(crate) fn bytes() -> Option<usize> {
     static BYTES: LazyLock<Option<u64>> =
         LazyLock::new(|| lowest_limit(&|path| fs::read_to_string(path).ok()));
     BYTES.and_then(|bytes| usize::try_from(bytes).ok())

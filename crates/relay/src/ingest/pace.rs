@@ -20,7 +20,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use zeolite_proto::Event;
 
-use super::queue::{acquire, store_cost};
+use super::intake::acquire;
+use super::queue::store_cost;
 use crate::limits::{
     CLIENTS_ACTIVE_S, COLLECT_COST_PER_S, COLLECT_IN_FLIGHT_COST_MAX, COLLECT_PERIOD_FACTOR,
     COLLECT_SLICE_COST, COLLECT_SLOW_PERIOD_MAX, VERIFY_SLICE_COST_MAX,

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use bip340_batch::Verifier;
 use crossbeam_channel::Sender;
@@ -11,6 +12,7 @@ use zeolite_store::Store;
 
 use super::admit::AdmitterIn;
 use super::origin::Origin;
+use super::preload::Preloader;
 use super::queue::{Queue, Received, Slice, Submission};
 use crate::system::clock;
 
@@ -31,6 +33,7 @@ pub(crate) struct CheckedSlice {
 
 pub(crate) struct Verifiers {
     pub(crate) queue: Arc<Queue>,
+    pub(crate) preloader: Arc<Preloader>,
     pub(crate) store: Store,
     pub(crate) verifier: Verifier,
     /// Deletions admitted so far: after one a known event may be gone.
@@ -54,8 +57,10 @@ impl Verifiers {
         let deletions = self.deletions.load(Ordering::Acquire);
         let mut events = Vec::with_capacity(slice.submissions.len());
         let mut unknown = Vec::with_capacity(slice.submissions.len());
+        let start = Instant::now();
         let matches =
             self.store.find_duplicates(&slice.submissions, Submission::view, clock::now(), compare);
+        self.preloader.cache.on_lookups(matches.len(), start.elapsed(), &self.store);
         let mut places = Vec::with_capacity(slice.submissions.len());
         let mut received = Vec::with_capacity(slice.submissions.len());
         for (Submission { mut origin, event, .. }, found) in

@@ -5,6 +5,7 @@ use std::fs;
 use rustix::process::{Resource, getrlimit};
 
 use super::Metrics;
+use crate::system::major_faults;
 
 /// The unit of times in `/proc` (`USER_HZ`).
 const TICKS_PER_S: f64 = 100.0;
@@ -15,6 +16,7 @@ pub(super) fn measure(metrics: &Metrics) {
     metrics.memory_file_bytes.set(status_bytes(&status, "RssFile:"));
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     metrics.cpu_seconds.set(cpu_seconds(&stat));
+    metrics.major_faults.absolute(major_faults().unwrap_or(0));
     metrics.open_fds.set(fs::read_dir("/proc/self/fd").map_or(0, Iterator::count) as f64);
     metrics.max_fds.set(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) as f64);
 }

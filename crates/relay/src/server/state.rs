@@ -15,7 +15,7 @@ use zeolite_store::Store;
 
 use super::suspend::StoppedConn;
 use super::{Inherited, Role};
-use crate::config::Config;
+use crate::config::{Config, usable_memory};
 use crate::conn::address_limiter::AddressLimiter;
 use crate::conn::clients::Clients;
 use crate::conn::hidden::HiddenClients;
@@ -23,7 +23,7 @@ use crate::conn::outbox::OutboxBounds;
 use crate::conn::registry::Registry;
 use crate::conn::usage::Tracking;
 use crate::data_dir::policy::PolicyState;
-use crate::ingest::{AnswerTicket, Ingest, Pacer, Queue, Quota, stride_bytes};
+use crate::ingest::{AnswerTicket, Ingest, Pacer, Preloader, Queue, Quota, stride_bytes};
 use crate::live::fanout::{FanoutIn, FanoutSender};
 use crate::live::kept::KeptEphemerals;
 use crate::live::readers::PrivateReaders;
@@ -113,10 +113,11 @@ impl AppState {
         };
         let needs_journal = config.store.events_bytes_max.is_some() || Journal::exists(&store);
         let journal = needs_journal.then(|| Arc::new(Journal::open(&store)));
+        let preloader = Preloader::new(Arc::clone(queue), &store, usable_memory::bytes());
         Ok(Self {
             session: Arc::new(config.session_limits()),
             store,
-            ingest: Ingest::new(Arc::clone(queue), events_max, Arc::clone(metrics))
+            ingest: Ingest::new(Arc::new(preloader), events_max, Arc::clone(metrics))
                 .with_bytes_max(stride_bytes)
                 .with_policy_program(config.policy.plugin.is_some()),
             pacer: Arc::clone(&inherited.pacer),

@@ -12,6 +12,7 @@
 //! | `predecessor` | `service/handover.rs` | it waits for the end of the process before an upgrade |
 //! | the log's writer | `system/log.rs` | a process has one log |
 //! | `plugin-reader`, `plugin-writer`, `plugin-end` | the thread `plugin` | they end with one run of the policy program |
+//! | further `indexer` threads | the thread `indexer` | they end with one commit of a backlog |
 //! | tantivy's | the thread `indexer` | they end with its index writer |
 
 use std::thread::{self, JoinHandle};

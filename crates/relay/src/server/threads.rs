@@ -5,7 +5,7 @@
 //! --------------------------             -------
 //! http::accept -> http::routes
 //!   -> client::write
-//!      client::dispatch ------- Queue ----> verifier x cores
+//!      client::dispatch - preload - Queue -> verifier x cores
 //!        |   |                                    | (plugin, if there is a policy program)
 //!        |   |                                    | AdmitterIn
 //!        |   |                                    v
@@ -44,7 +44,7 @@ use crate::config::Config;
 use crate::data_dir::retention_floor;
 use crate::ingest::plugin::{PluginContext, PluginThread, PolicyRefusals};
 use crate::ingest::{
-    self, AdmitterIn, AdmitterThread, CommitterIn, DailyQuota, FileGrowth, Queue, Removals,
+    self, AdmitterIn, AdmitterThread, CommitterIn, DailyQuota, FileGrowth, Pool, Queue, Removals,
     Replication, Screen, Verifiers,
 };
 use crate::limits::{
@@ -99,6 +99,7 @@ pub(super) fn start(
     let app = AppState { search: start_indexer(&mut supervisor, config, role, &app)?, ..app };
     let verifiers = Arc::new(Verifiers {
         queue: Arc::clone(&queue),
+        preloader: Arc::clone(&app.ingest.preloader),
         store: app.store.clone(),
         verifier: Verifier::new(VERIFIER_KEYS_MAX),
         deletions: Default::default(),
@@ -134,6 +135,7 @@ pub(super) fn start(
         grown,
     )?;
     let remover = stages.purge(to_admitter.clone(), stopping.clone())?;
+    stages.preloaders()?;
     Ok(Threads {
         app: Arc::new(app),
         admitter: to_admitter,
@@ -407,12 +409,24 @@ impl Stages<'_> {
         verifiers: &Arc<Verifiers>,
         checked: &Sender<AdmitterIn>,
     ) -> io::Result<()> {
-        let queue = Arc::clone(&verifiers.queue);
-        self.supervisor.on_stop(move || queue.close());
+        let preloader = Arc::clone(&verifiers.preloader);
+        self.supervisor.on_stop(move || preloader.close());
         for at in 0..self.cores {
             let verifiers = Arc::clone(verifiers);
             let checked = checked.clone();
             self.supervisor.start(format!("verifier-{at}"), move || verifiers.run(&checked))?;
+        }
+        Ok(())
+    }
+
+    /// Wait for the disk on behalf of incoming events. They are idle while the store is in memory.
+    fn preloaders(&mut self) -> io::Result<()> {
+        for pool in Pool::ALL {
+            for _ in 0..pool.threads() {
+                let preloader = Arc::clone(&self.app.ingest.preloader);
+                let store = self.app.store.clone();
+                self.supervisor.start("preload", move || preloader.run(pool, &store))?;
+            }
         }
         Ok(())
     }

@@ -1,0 +1,192 @@
+//! Where publishers hand in their events, and wait while too many are under way.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use zeolite_proto::{Event, EventRef, Timestamp};
+
+use super::brake::{Brake, Reservation};
+use super::origin::{BatchOutcomes, MirrorBatch, Source, Upstream, Verification};
+use super::plugin::Recall;
+use super::preload::Preloader;
+use super::queue::{Received, Submission, SubmissionBatch};
+use super::recheck::PolicyStamp;
+use crate::conn::Conn;
+use crate::data_dir::removals::RemovalLog;
+use crate::limits::{INGEST_BYTES_MAX, PLUGIN_PERMIT_LOOK_PERIOD};
+use crate::metrics::Metrics;
+
+/// The publishers' end of the queue. One permit for each event covers its way from the parser to
+/// its `OK`.
+pub(crate) struct Ingest {
+    pub(crate) preloader: Arc<Preloader>,
+    permits: Arc<Semaphore>,
+    /// One for each connection with an event in the queue, so that one event of each always has
+    /// room.
+    first_permits: Arc<Semaphore>,
+    /// The least an event counts for, so that the bound on bytes bounds events too.
+    cost_bytes_min: usize,
+    /// What each byte of an event counts for: more than 1 on a small disk.
+    byte_cost: usize,
+    has_policy_program: bool,
+    pub(crate) recall: Arc<Recall>,
+    /// Set on the node of a cluster.
+    pub(crate) removals: OnceLock<Arc<RemovalLog>>,
+    metrics: Arc<Metrics>,
+}
+
+impl Ingest {
+    /// At most `events_max` events and [`INGEST_BYTES_MAX`] bytes are under way.
+    pub(crate) fn new(preloader: Arc<Preloader>, events_max: usize, metrics: Arc<Metrics>) -> Self {
+        Self {
+            preloader,
+            permits: Arc::new(Semaphore::new(INGEST_BYTES_MAX)),
+            first_permits: Arc::new(Semaphore::new(FIRST_PERMITS as usize)),
+            cost_bytes_min: (INGEST_BYTES_MAX / events_max.max(1)).max(1),
+            byte_cost: 1,
+            has_policy_program: false,
+            recall: Arc::default(),
+            removals: OnceLock::new(),
+            metrics,
+        }
+    }
+
+    /// Lowers the bound on the bytes that are under way.
+    pub(crate) fn with_bytes_max(self, bytes_max: usize) -> Self {
+        Self { byte_cost: INGEST_BYTES_MAX / bytes_max, ..self }
+    }
+
+    pub(crate) fn with_policy_program(self, has_policy_program: bool) -> Self {
+        Self { has_policy_program, ..self }
+    }
+
+    /// Waits while too many events are under way. The connection is not read meanwhile, so TCP
+    /// slows the client down. The only event of a connection does not wait: it takes the same
+    /// memory here and in the queue, and in the queue it gets its turn.
+    pub(crate) async fn accept(
+        &self,
+        conn: &Arc<Conn>,
+        event: Received,
+        stamp: PolicyStamp,
+    ) -> Submission {
+        let received = Instant::now();
+        self.metrics.events_received.increment(1);
+        let cost_bytes = self.cost_bytes(event.view());
+        let is_first = conn.outbox.ingest_began(cost_bytes);
+        let permit = match is_first {
+            true => acquire(&self.first_permits, 1).await,
+            false if self.has_policy_program => {
+                Box::pin(self.either_permit(conn, cost_bytes)).await
+            }
+            false => acquire(&self.permits, cost_bytes).await,
+        };
+        let is_hidden = !conn.login.viewer().may_read(event.view());
+        let conn = Arc::clone(conn);
+        let source = Source::Client { conn, cost_bytes, is_hidden, _permit: permit };
+        self.with_removals(Submission::new(source, event, Some(received), Some(stamp)))
+    }
+
+    fn cost_bytes(&self, event: EventRef<'_>) -> usize {
+        (event.record().len() * self.byte_cost).clamp(self.cost_bytes_min, INGEST_BYTES_MAX)
+    }
+
+    fn with_removals(&self, mut submission: Submission) -> Submission {
+        submission.origin.removals = self.removals.get().cloned();
+        submission
+    }
+
+    /// A backlog at the policy program can hold all permits for minutes. So an event also gets in when
+    /// the earlier ones of its connection are answered.
+    async fn either_permit(&self, conn: &Conn, cost_bytes: usize) -> OwnedSemaphorePermit {
+        let as_first = async {
+            while conn.outbox.ingest_bytes() > cost_bytes {
+                tokio::time::sleep(PLUGIN_PERMIT_LOOK_PERIOD).await;
+            }
+            acquire(&self.first_permits, 1).await
+        };
+        tokio::select! {
+            biased;
+            permit = acquire(&self.permits, cost_bytes) => permit,
+            permit = as_first => permit,
+        }
+    }
+
+    /// Queues events of a mirror, once there is room for them. A batch with more bytes than may be under
+    /// way enters in parts, so only then are some events queued if the future is dropped. A part counts
+    /// for at most half of the bound, so that it never waits for an empty queue.
+    pub(crate) async fn submit_mirrored(
+        &self,
+        mut events: Vec<Event>,
+        verification: Verification,
+        upstream: &Arc<Upstream>,
+        admitted_at: Option<Timestamp>,
+    ) -> BatchOutcomes {
+        let mut outcomes = BatchOutcomes::default();
+        let mut start = 0;
+        while !events.is_empty() {
+            let rest = events.split_off(self.part_len(&events));
+            let part = std::mem::replace(&mut events, rest);
+            let cost_bytes: usize = part.iter().map(|event| self.cost_bytes(event.view())).sum();
+            let permit = acquire(&self.permits, cost_bytes.min(INGEST_BYTES_MAX / 2)).await;
+            self.metrics.events_received.increment(part.len() as u64);
+            let verification = verification.select(start..start + part.len());
+            start += part.len();
+            let upstream = Arc::clone(upstream);
+            let (batch, answered) =
+                MirrorBatch::new(part.len(), verification, upstream, admitted_at, permit);
+            outcomes.push(answered);
+            let submissions = part.into_iter().enumerate().map(|(at, event)| {
+                let source = Source::Mirror(Arc::clone(&batch), at);
+                self.with_removals(Submission::new(source, Received::Hashed(event), None, None))
+            });
+            self.preloader.push(submissions.collect());
+        }
+        outcomes
+    }
+
+    /// How many of these events it takes to fill half of the bound on bytes.
+    fn part_len(&self, events: &[Event]) -> usize {
+        let mut bytes = 0;
+        let fills = |event: &Event| {
+            bytes += event.record_bytes();
+            bytes * self.byte_cost >= INGEST_BYTES_MAX / 2
+        };
+        events.iter().position(fills).map_or(events.len(), |last| last + 1)
+    }
+
+    pub(crate) fn submit(&self, batch: &SubmissionBatch) {
+        let mut batch = batch.0.lock();
+        if !batch.is_empty() {
+            self.preloader.push(std::mem::take(&mut *batch));
+        }
+    }
+
+    pub(crate) fn brake(&self) -> Brake {
+        Brake::new(
+            Reservation::new(&self.permits, INGEST_BYTES_MAX as u32),
+            Reservation::new(&self.first_permits, FIRST_PERMITS),
+        )
+    }
+
+    /// Blocks until the batch that is being admitted is visible in the store. All later events are
+    /// checked against the decisions that were made before this call.
+    pub(crate) fn await_admission(&self) {
+        drop(self.preloader.queue.admission.lock());
+    }
+
+    /// Waits until no event is under way. New events wait until the permits are dropped.
+    pub(crate) async fn idle(&self) -> Arc<[OwnedSemaphorePermit]> {
+        let first = acquire(&self.first_permits, FIRST_PERMITS as usize).await;
+        [first, acquire(&self.permits, INGEST_BYTES_MAX).await].into()
+    }
+}
+
+/// More than there can be connections.
+const FIRST_PERMITS: u32 = 1 << 24;
+
+pub(super) async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> OwnedSemaphorePermit {
+    let permits = u32::try_from(permits).expect("the bounds are below 4 GiB");
+    let permit = Arc::clone(semaphore).acquire_many_owned(permits).await;
+    permit.expect("the semaphore is never closed")
+}

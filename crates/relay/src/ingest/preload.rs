@@ -1,0 +1,117 @@
+//! Waits for the disk on behalf of the verifiers, the admitter and the committer, which all senders share.
+//!
+//! While the store is not in memory, events pass through here before they enter the queue. Many threads
+//! make the lookups that the later stages will repeat, so the waits overlap, and a sender whose events
+//! need the disk delays only itself. Otherwise events go straight to the queue.
+//!
+//! ```text
+//! Ingest --> a lane for each sender --> preload threads --> Queue
+//!    +------------ while the store is in memory --------------^
+//! ```
+
+mod lanes;
+mod store_cache;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use zeolite_store::{ReadError, Store};
+
+use self::lanes::Lanes;
+pub(crate) use self::lanes::Pool;
+use self::store_cache::StoreCache;
+use super::origin::SenderId;
+use super::queue::{Queue, Submission};
+use crate::system::run_thread_in_background;
+
+pub(crate) struct Preloader {
+    pub(super) queue: Arc<Queue>,
+    pub(super) cache: StoreCache,
+    state: Mutex<State>,
+    /// By [`Pool`]: it has work, or the preloader was closed.
+    changed: [Condvar; 2],
+}
+
+#[derive(Default)]
+struct State {
+    lanes: Lanes<SenderId, Submission>,
+    is_closed: bool,
+}
+
+impl Preloader {
+    /// `memory_bytes` is what the process may use, including the page cache.
+    pub(crate) fn new(queue: Arc<Queue>, store: &Store, memory_bytes: Option<usize>) -> Self {
+        let cache = StoreCache::new(store.file_bytes(), memory_bytes);
+        Self { queue, cache, state: Mutex::default(), changed: Default::default() }
+    }
+
+    /// Adds events of one sender.
+    pub(super) fn push(&self, submissions: Vec<Submission>) {
+        let Some(sender) = submissions.first().map(|first| first.origin.sender()) else { return };
+        let mut state = self.state.lock();
+        // Events must not overtake earlier ones of their sender.
+        if state.lanes.contains(&sender) || (self.cache.is_cold() && !state.is_closed) {
+            state.lanes.push(sender, submissions);
+            self.wake(&state);
+        } else {
+            drop(state);
+            self.queue.push(submissions);
+        }
+    }
+
+    /// Runs one thread of a pool until [`Self::close`].
+    pub(crate) fn run(&self, pool: Pool, store: &Store) {
+        // Page faults take CPU time, which a backlog must not take from other clients.
+        if pool == Pool::Backlog {
+            run_thread_in_background();
+        }
+        let mut state = self.state.lock();
+        while !state.is_closed {
+            let Some(chunk) = state.lanes.take(pool) else {
+                self.changed[pool as usize].wait(&mut state);
+                continue;
+            };
+            self.wake(&state);
+            MutexGuard::unlocked(&mut state, || self.preload(store, &chunk.items));
+            // Under the lock, which keeps the chunks of a sender in order.
+            self.queue.push(state.lanes.finish(chunk));
+        }
+        self.flush(&mut state);
+    }
+
+    /// Closes the queue too, once it has the events that wait here.
+    pub(crate) fn close(&self) {
+        let mut state = self.state.lock();
+        state.is_closed = true;
+        self.flush(&mut state);
+        self.changed.iter().for_each(|changed| _ = changed.notify_all());
+    }
+
+    /// Passes on the waiting events as they are. Whoever passes on the last one closes the queue.
+    fn flush(&self, state: &mut State) {
+        while let Some(chunk) = Pool::ALL.into_iter().find_map(|pool| state.lanes.take(pool)) {
+            self.queue.push(state.lanes.finish(chunk));
+        }
+        if state.lanes.is_empty() {
+            self.queue.close();
+        }
+    }
+
+    fn wake(&self, state: &State) {
+        for pool in Pool::ALL.into_iter().filter(|pool| state.lanes.has_work_for(*pool)) {
+            self.changed[pool as usize].notify_one();
+        }
+    }
+
+    fn preload(&self, store: &Store, submissions: &[Submission]) {
+        let start = Instant::now();
+        let read = || -> Result<(), ReadError> {
+            let snapshot = store.snapshot()?;
+            submissions.iter().try_for_each(|submission| snapshot.preload_for(submission.view()))
+        };
+        let _later_stages_report_it = catch_unwind(AssertUnwindSafe(read));
+        self.cache.on_lookups(submissions.len(), start.elapsed(), store);
+    }
+}

@@ -1,0 +1,63 @@
+//! Estimates whether the lookups for new events will find the store in the page cache.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use zeolite_store::Store;
+
+use crate::system::major_faults;
+
+/// Lookups in memory take about 1 us for each event, and one read from a fast disk takes 100 us.
+const SLOW_LOOKUPS: Duration = Duration::from_micros(100);
+const SLOW_LOOKUPS_PER_EVENT: Duration = Duration::from_micros(5);
+
+/// Events that are preloaded after a wait for the disk.
+const EVENTS_AFTER_WAIT: usize = 4_096;
+
+/// A smaller store has so few pages for lookups that its first events bring most of them into memory.
+const COLD_STORE_BYTES_MIN: usize = 16 << 20;
+
+pub(in crate::ingest) struct StoreCache {
+    /// Half of the process's memory. A larger store cannot be expected to stay cached.
+    cached_bytes_max: usize,
+    /// Events that must pass without a wait before the store counts as cached.
+    events_left: AtomicUsize,
+    /// The process's count after the last slow lookups.
+    major_faults: AtomicU64,
+}
+
+impl StoreCache {
+    /// Nothing is known of the cache at a start, so a large store counts as cold.
+    pub(super) fn new(store_bytes: usize, memory_bytes: Option<usize>) -> Self {
+        let is_large = store_bytes >= COLD_STORE_BYTES_MIN;
+        Self {
+            cached_bytes_max: memory_bytes.map_or(usize::MAX, |bytes| bytes / 2),
+            events_left: AtomicUsize::new(if is_large { EVENTS_AFTER_WAIT } else { 0 }),
+            major_faults: AtomicU64::new(major_faults().unwrap_or(0)),
+        }
+    }
+
+    pub(super) fn is_cold(&self) -> bool {
+        self.events_left.load(Relaxed) > 0
+    }
+
+    /// Takes the time that the lookups for some events have needed.
+    pub(in crate::ingest) fn on_lookups(&self, events: usize, time: Duration, store: &Store) {
+        let left = self.events_left.load(Relaxed);
+        // A thread that waits for a core is slow too. The page faults tell the two apart, but reading
+        // them is too expensive to repeat while many events are left anyway.
+        let is_slow = time > SLOW_LOOKUPS + SLOW_LOOKUPS_PER_EVENT * events as u32;
+        let store_bytes = store.file_bytes();
+        let may_have_waited =
+            is_slow && left < EVENTS_AFTER_WAIT / 2 && store_bytes >= COLD_STORE_BYTES_MIN;
+        let is_cold =
+            store_bytes > self.cached_bytes_max || (may_have_waited && self.has_new_faults());
+        let left = if is_cold { EVENTS_AFTER_WAIT } else { left.saturating_sub(events) };
+        self.events_left.store(left, Relaxed);
+    }
+
+    fn has_new_faults(&self) -> bool {
+        major_faults().is_some_and(|faults| self.major_faults.swap(faults, Relaxed) != faults)
+    }
+}
