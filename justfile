@@ -213,6 +213,11 @@ bench-collect-clients *ARGS: build-programs
 bench-members *ARGS: build-programs
     target/release/zeolite-bench members {{ARGS}}
 
+# Benchmark a store that is five times larger than memory, on the disk that holds DIR (about 15 minutes for each relay); needs the right to create cgroups
+[group('more benchmarks')]
+bench-disk DIR *ARGS: build-programs
+    target/release/zeolite-bench run disk --out {{quote(DIR)}}/zeolite-bench-$(date +%s) {{ARGS}}
+
 # Write ten million events to a relay with disk space for half of them and 2 GB of memory, to see what grows over time
 [group('more benchmarks')]
 bench-aging *ARGS: build-programs

@@ -20,13 +20,13 @@ use zeolite_loadgen::report::Report;
 
 use crate::cli::CommonArgs;
 use crate::engine::Installed;
-use crate::generator;
 use crate::instance::Instance;
 use crate::kept::KeptStore;
 use crate::locked::MemoryLock;
 use crate::process::Launcher;
 use crate::results::{CorpusId, number};
 use crate::scenario::{Cache, Scenario};
+use crate::{dump, generator};
 
 /// The slowest engine known takes ten minutes for a million events.
 const FILL_MAX: Duration = Duration::from_secs(3600);
@@ -109,20 +109,27 @@ impl<'a> Bench<'a> {
         let short = choice.events_short.filter(|_| self.short);
         let events = self.events.or(short).unwrap_or(choice.events);
         let CommonArgs { corpora, corpus: shape, .. } = self.args;
+        let dump = self.args.dump().filter(|_| choice.shape.is_none());
         let shape = choice.shape.as_ref().unwrap_or(shape);
         // An alias and its versioned name share one file.
         let shape = &Shape::from_str(shape, false).map_or_else(|_| shape.clone(), Shape::name);
+        let name = dump.map_or_else(|| Ok(format!("{shape}-{events}")), dump::corpus_name)?;
         fs::create_dir_all(corpora).context("cannot create the folder of corpora")?;
         let dir = corpora.canonicalize()?;
-        let path = dir.join(format!("{shape}-{events}.ndjson"));
+        let path = dir.join(format!("{name}.ndjson"));
         if !Manifest::path_of(&path).exists() {
-            self.say(format!("generating {} events of {shape}", number(events as f64, 0)));
             // Under another name until it is whole.
-            let part = dir.join(format!("{shape}-{events}.part"));
-            let (out, events) = (part.to_string_lossy(), events.to_string());
-            let args =
-                ["corpus", "generate", "--corpus", shape, "--events", &events, "--out", &out];
-            generator::run(&self.launcher, &args, self.work.path())?;
+            let part = dir.join(format!("{name}.part"));
+            if let Some(dump) = dump {
+                self.say(format!("reading {}", dump.display()));
+                dump::convert(&self.launcher, dump, &part, self.work.path())?;
+            } else {
+                self.say(format!("generating {} events of {shape}", number(events as f64, 0)));
+                let (out, events) = (part.to_string_lossy(), events.to_string());
+                let args =
+                    ["corpus", "generate", "--corpus", shape, "--events", &events, "--out", &out];
+                generator::run(&self.launcher, &args, self.work.path())?;
+            }
             fs::rename(&part, &path)?;
             fs::rename(Manifest::path_of(&part), Manifest::path_of(&path))?;
         }

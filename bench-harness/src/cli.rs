@@ -1,13 +1,15 @@
 //! The command line.
 
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::engine::Mechanism;
 use crate::line::LineSpeed;
+
+const CORPUS_NAMES: [&str; 4] = ["network-v2", "classic-v2", "messenger-v1", "messenger"];
 
 const EXAMPLES: &str = "\
 Examples:
@@ -28,6 +30,7 @@ Examples:
   zeolite-bench sync                                     100,000 events, under 3 minutes
   zeolite-bench sync 1000000                             a million, about 20 minutes with strfry
   zeolite-bench sync 1000000 --corpus classic-v2         small events, none of which deletes others
+  zeolite-bench sync --corpus dump.jsonl.zst             real events, such as a relay's export
   zeolite-bench sync --direction up                      the source runs the command
   zeolite-bench sync --missing 1                         the sink lacks the newest 1 % only
   zeolite-bench sync --mechanism paged                   only without NIP-77
@@ -148,9 +151,10 @@ pub struct CommonArgs {
     /// Relays that take part; absent ones are skipped
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', default_value = "zeolite,strfry")]
     pub engine: Vec<String>,
-    /// network-v2 (as on a public relay), classic-v2 (small events, none of which deletes others) or
-    /// messenger-v1 (gift wraps; also called messenger)
-    #[arg(long, value_parser = ["network-v2", "classic-v2", "messenger-v1", "messenger"], default_value = "network-v2")]
+    /// network-v2 (as on a public relay), classic-v2 (small events, none of which deletes others),
+    /// messenger-v1 (gift wraps; also called messenger), or a file of real events in any format that
+    /// `zeolite-relay import` reads. All events of a file are used
+    #[arg(long, value_name = "NAME|FILE", value_parser = parse_corpus, default_value = "network-v2")]
     pub corpus: String,
     /// How often everything is measured [default: what each scenario says]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -164,6 +168,13 @@ pub struct CommonArgs {
     /// Keep filled stores here for later runs; that of a relay which was built anew is filled again
     #[arg(long, value_name = "DIR")]
     pub stores: Option<PathBuf>,
+}
+
+impl CommonArgs {
+    /// The file of real events, if `--corpus` names one.
+    pub(crate) fn dump(&self) -> Option<&Path> {
+        (!CORPUS_NAMES.contains(&self.corpus.as_str())).then(|| Path::new(&self.corpus))
+    }
 }
 
 #[derive(Args, Debug)]
@@ -337,6 +348,13 @@ pub enum Direction {
     Down,
     Up,
     Both,
+}
+
+fn parse_corpus(text: &str) -> Result<String, String> {
+    if CORPUS_NAMES.contains(&text) || Path::new(text).is_file() {
+        return Ok(text.to_owned());
+    }
+    Err(format!("it is neither a file nor one of {}", CORPUS_NAMES.join(", ")))
 }
 
 /// `N=1000000` is how a variable of a recipe is given.

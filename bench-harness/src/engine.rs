@@ -165,6 +165,12 @@ pub fn load(files: &[PathBuf]) -> anyhow::Result<Vec<Engine>> {
     load_all(&BUILT_IN, files, Engine::parse)
 }
 
+/// The built-in zeolite, for a measurement that needs it whichever relays are compared.
+pub(crate) fn zeolite() -> anyhow::Result<Installed> {
+    let (mut found, absent) = select(load(&[])?, &["zeolite".to_owned()])?;
+    found.pop().with_context(|| absent.into_iter().map(|it| it.reason).collect::<String>())
+}
+
 pub(crate) fn load_all<T>(
     built_in: &[&str],
     files: &[PathBuf],

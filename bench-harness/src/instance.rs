@@ -96,6 +96,12 @@ impl<'a> Instance<'a> {
         disk_bytes(&self.store())
     }
 
+    /// The file that holds most of the store.
+    pub(crate) fn largest_file(&self) -> anyhow::Result<PathBuf> {
+        let size = |path: &PathBuf| path.metadata().map_or(0, |file| file.len());
+        files_in(&self.store())?.into_iter().max_by_key(size).context("the store has no files")
+    }
+
     /// The store's size without free pages; `None` if the relay has no command that removes them.
     pub(crate) fn compacted_bytes(&self) -> anyhow::Result<Option<u64>> {
         let command = &self.installed.engine.compact;
@@ -287,7 +293,7 @@ impl<'a> Instance<'a> {
     }
 }
 
-fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {
+pub(crate) fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {
     files_in(dir)?.iter().map(|file| Ok(file.metadata()?.blocks() * 512)).sum()
 }
 

@@ -14,6 +14,8 @@ pub mod cli;
 pub mod cmp;
 pub mod collect;
 pub mod collect_clients;
+mod disk;
+mod dump;
 pub mod engine;
 pub mod figures;
 pub mod generator;

@@ -13,11 +13,12 @@ use crate::load::{self, Outcome};
 use crate::process::{INTERRUPTED, Launcher, MemoryLimit};
 use crate::results::{Folder, Machine, Record, Results, RunInfo, Skipped, date_and_time, number};
 use crate::scenario::{self, Kind, Run, SHORT, Scenario};
-use crate::{report, sync, transfer};
+use crate::{disk, report, sync, transfer};
 
 /// Roughly how long a measurement takes on two cores, its preparation included.
 const SHORT_S: u64 = 10;
 const FULL_S: u64 = 40;
+const DISK_S: u64 = 180;
 const SYNC_S_PER_100_000: u64 = 20;
 
 pub fn run_sets(args: &RunArgs) -> anyhow::Result<ExitCode> {
@@ -27,7 +28,10 @@ pub fn run_sets(args: &RunArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub fn run_sync(args: &SyncArgs) -> anyhow::Result<ExitCode> {
-    eprintln!("Relays mirror {} events from each other", number(args.events as f64, 0));
+    match args.common.dump() {
+        Some(dump) => eprintln!("Relays mirror the events of {} from each other", dump.display()),
+        None => eprintln!("Relays mirror {} events from each other", number(args.events as f64, 0)),
+    }
     let scenarios = scenario::load(&[])?;
     let mut names = vec!["sync".to_owned()];
     // With any option, the user has asked for one experiment.
@@ -71,6 +75,7 @@ pub(crate) fn measure(
         match (&measurement.task, events.or(own)) {
             _ if short => SHORT_S,
             (Task::SyncFrom(..), Some(events)) => SYNC_S_PER_100_000 * events / 100_000,
+            (Task::Disk(_), _) => DISK_S,
             _ => FULL_S,
         }
     });
@@ -122,6 +127,8 @@ struct Measurement<'a> {
 enum Task<'a> {
     Load(&'a Run),
     Transfer,
+    /// With the relay's memory, in per cent of its store.
+    Disk(u64),
     SyncFrom(&'a Installed, SyncOptions),
 }
 
@@ -160,7 +167,11 @@ fn plan<'a>(
                 measurements.push(Measurement { scenario, round, engine, task });
             };
             match scenario.kind {
-                Kind::Transfer => able.iter().for_each(|engine| add(engine, Task::Transfer)),
+                Kind::Transfer => {
+                    for engine in &able {
+                        add(engine, limit.map_or(Task::Transfer, Task::Disk));
+                    }
+                }
                 Kind::Load => {
                     for run in scenario.runs_in(set) {
                         able.iter().for_each(|engine| add(engine, Task::Load(run)));
@@ -203,6 +214,7 @@ impl<'a> Measurement<'a> {
         match &self.task {
             Task::Load(run) => load::run(bench, self.scenario, run, self.engine),
             Task::Transfer => transfer::run(bench, self.scenario, self.engine),
+            Task::Disk(percent) => disk::run(bench, self.scenario, self.engine, *percent),
             Task::SyncFrom(source, options) => {
                 sync::run(bench, self.scenario, options, source, self.engine)
             }

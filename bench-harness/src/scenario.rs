@@ -31,6 +31,8 @@ const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/messenger.toml"),
     include_str!("../scenarios/search.toml"),
     include_str!("../scenarios/memory.toml"),
+    include_str!("../scenarios/disk.toml"),
+    include_str!("../scenarios/disk-apps.toml"),
     include_str!("../scenarios/bulk-read.toml"),
     include_str!("../scenarios/transfer.toml"),
     include_str!("../scenarios/reconcile.toml"),
@@ -92,7 +94,8 @@ pub enum Kind {
     /// A driver of the load generator runs against a relay.
     #[default]
     Load,
-    /// NDJSON goes into a store and out of it.
+    /// NDJSON goes into a store and out of it. With a `memory_percent`, the store is filled first, and
+    /// events also go in and out over sockets.
     Transfer,
     /// One relay mirrors another, in all pairs.
     Sync,

@@ -79,6 +79,7 @@ pub(super) fn run(rig: &Rig, events: usize) -> anyhow::Result<Vec<Row>> {
             .shown_as("mixed relays: of these, missing", count(judgement.missing.len())),
         unread_row(&unread, [&first, &second])?,
         stage.exit_codes(rig, &unread, [&first, &second])?,
+        Row::new("time of the first run", format!("{:.1} s", first.seconds)).only_in_report(),
         Row::new("time from the last stored event to the end", format!("{idle:.1} s"))
             .aiming_at(&aim, idle <= IDLE_SECONDS_MAX)
             .shown_as("mixed relays: seconds from the last event to the end", number(idle, 1)),

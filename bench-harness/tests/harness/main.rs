@@ -7,6 +7,7 @@ mod aging;
 mod broken_relays;
 mod catalog;
 mod collect;
+mod disk;
 mod figures;
 mod interruption;
 mod line;

@@ -7,6 +7,7 @@ use clap::{Parser, Subcommand};
 
 use crate::corpus::{SEED, Shape};
 use crate::drivers::apps::Apps;
+use crate::drivers::bulk::Bulk;
 use crate::drivers::crash::Crash;
 use crate::drivers::day::Day;
 use crate::drivers::ingest::Ingest;
@@ -103,6 +104,8 @@ pub enum Scenario {
     Day(Day),
     /// Requests and whole visits as real apps make them: the relay's CPU time and bytes for each
     Apps(Apps),
+    /// One client pipelines old or new events; measures what that costs another publisher
+    Bulk(Bulk),
 }
 
 #[derive(Debug, Subcommand)]

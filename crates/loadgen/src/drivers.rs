@@ -4,6 +4,7 @@
 //! ends it.
 
 pub(crate) mod apps;
+pub(crate) mod bulk;
 pub(crate) mod crash;
 pub(crate) mod day;
 mod expected;

@@ -1,0 +1,117 @@
+//! `bulk`: one client pipelines old or new events, while another publishes a note now and then.
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::ensure;
+use clap::{Args, ValueEnum};
+use rand::SeedableRng;
+use rand::seq::SliceRandom;
+use rand_chacha::ChaCha8Rng;
+use zeolite_proto::Event;
+
+use super::live::{self, Live};
+use super::publish::{Answers, closed_loop};
+use super::{block_on, case_name};
+use crate::corpus::{Manifest, SEED, Stored, on_all_cores};
+use crate::report::Report;
+use crate::row::Row;
+use crate::socket::{Socket, Target};
+
+/// Unanswered events of the pipelining client.
+const WINDOW: usize = 500;
+
+/// Events that it has ready: about 400 MB.
+const EVENTS_MAX: usize = 150_000;
+
+/// Notes a second from the other client.
+const NOTES_PER_S: f64 = 50.0;
+
+#[derive(Args, Clone, Debug)]
+pub struct Bulk {
+    /// The corpus of which the relay holds the beginning
+    #[arg(long, value_name = "FILE")]
+    corpus: PathBuf,
+    /// How much of the corpus the relay holds
+    #[arg(long, value_name = "PERCENT", default_value_t = 90, value_parser = clap::value_parser!(u64).range(1..100))]
+    held: u64,
+    /// What the pipelining client sends
+    #[arg(long, value_enum)]
+    case: Case,
+    /// Seconds that both clients publish
+    #[arg(long, value_name = "S", default_value_t = 12.0)]
+    seconds: f64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Case {
+    /// Events that the relay has received before, in random order
+    Duplicates,
+    /// The rest of the corpus, in order
+    New,
+}
+
+/// One row. Its latencies are those of the client that publishes notes.
+pub(crate) fn run(target: &Target, args: &Bulk, emit: &mut dyn FnMut(Report)) {
+    let mut row = Row::new("bulk", case_name(&args.case), target);
+    let outcome = select(args).and_then(|events| block_on(measure(target, args, events, &mut row)));
+    emit(row.close(outcome));
+}
+
+fn select(args: &Bulk) -> anyhow::Result<Vec<Event>> {
+    let held = (Manifest::beside(&args.corpus)?.events * args.held / 100) as usize;
+    let corpus = Stored::open(&args.corpus)?;
+    let mut events: Vec<Event> = match args.case {
+        Case::Duplicates => {
+            let step = held.div_ceil(EVENTS_MAX).max(1);
+            corpus.take(held).step_by(step).collect::<Result<_, _>>()?
+        }
+        Case::New => corpus.skip(held).take(EVENTS_MAX).collect::<Result<_, _>>()?,
+    };
+    events.retain(|event| !event.kind().is_ephemeral());
+    ensure!(!events.is_empty(), "the corpus has no such events");
+    if args.case == Case::Duplicates {
+        events.shuffle(&mut ChaCha8Rng::seed_from_u64(SEED));
+    }
+    on_all_cores(&events, |event| event.json().len());
+    Ok(events)
+}
+
+async fn measure(
+    target: &Target,
+    args: &Bulk,
+    events: Vec<Event>,
+    row: &mut Row,
+) -> anyhow::Result<()> {
+    let notes = Live {
+        publishers: 1,
+        events: (NOTES_PER_S * args.seconds).ceil() as usize,
+        rate: NOTES_PER_S,
+        content_bytes: 200,
+        ..Live::default()
+    };
+    let mut socket = Socket::connect(target, 0).await?;
+    let (answers, is_over) = (RefCell::<Answers>::default(), Cell::new(false));
+    let mut unsent = events.iter();
+    let bystander = async {
+        let measured = live::measure(target, &notes, 1, false, row).await;
+        is_over.set(true);
+        measured
+    };
+    let pipeline = async {
+        let start = Instant::now();
+        let next = || if is_over.get() { None } else { unsent.next().cloned() };
+        closed_loop(&mut socket, WINDOW, target.silence, &answers, next).await?;
+        anyhow::Ok(start.elapsed().as_secs_f64())
+    };
+    let (measured, seconds) = tokio::join!(bystander, pipeline);
+    let (seconds, answered) = (seconds?, answers.borrow().count());
+    measured?;
+    row.figure("events_per_s", answered as f64 / seconds).figure("pipeline_s", seconds);
+    row.check("pipelined_answered", (events.len() - unsent.len()) as u64, answered);
+    if seconds < args.seconds {
+        row.warn(format!("the pipelined events ran out after {seconds:.1} s"));
+    }
+    Ok(())
+}
