@@ -37,7 +37,9 @@ pub(crate) fn prefetch_log_rows(
         level = children(pages, &level);
     }
     let leaves: Vec<_> = level.iter().map(|(number, _)| *number).collect();
-    let gap_max = gap_max(residency.is_dense());
+    // Between the leaves of a sparse selection lie other events, however dense the file is.
+    let span = seqs.first().zip(seqs.last()).map_or(0, |(first, last)| last.0 - first.0);
+    let gap_max = gap_max(residency.is_dense() && span <= 2 * seqs.len() as u64);
     fetch(pages, coalesce(single_pages(&leaves).collect(), gap_max), residency);
 
     let mut long_values = Vec::new();
