@@ -59,7 +59,7 @@ impl Snapshot<'_> {
         self.txn.prefetch_log(seqs.collect(), usize::MAX);
     }
 
-    /// The same by id.
+    /// Brings the events with these ids into memory together.
     pub(crate) fn prefetch_by_id(&self, ids: &[EventId]) -> Result<(), ReadError> {
         let mut seqs = Vec::with_capacity(ids.len());
         for ids in ids.chunks(READ_BATCH_EVENTS) {
