@@ -240,7 +240,8 @@ impl Transfers {
         let is_known = match origin {
             Origin::Fetched => false,
             Origin::Paged(_) => self.is_dry_run || self.ledger.is_refused_here(&id),
-            Origin::Live => self.ledger.is_echo(&id) || self.ledger.is_refused_here(&id),
+            // A live event has been downloaded anyway, and the reason for an earlier rejection may be gone.
+            Origin::Live => self.ledger.is_echo(&id),
         };
         if is_known {
             return true;

@@ -11,7 +11,7 @@ use zeolite_testkit::{Factory, TestRng};
 
 use crate::refusals::{notes, run};
 use crate::simulator::{Simulator, WALL};
-use crate::store::parse;
+use crate::store::{Store, parse};
 use crate::upstream_behaviour::{Behaviour, Negentropy};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -535,4 +535,23 @@ fn events_behind_hidden_ones_are_not_taken_for_withheld() {
         simulator.run(MINUTE);
         assert_eq!(simulator.stored(), 6, "seed {seed}");
     }
+}
+
+/// The upstream loses the event in a failed commit, so no comparison can bring it in the meantime.
+#[test]
+fn rejected_event_is_judged_again_when_the_upstream_stores_it_again() {
+    let mut rng = TestRng::seed_from_u64(1);
+    let event = parse(&Factory::unsigned(1).note(0, WALL, ""));
+    let settings = settings(Direction::Down, Mode::Negentropy);
+    let mut simulator = Simulator::new(settings, Behaviour::default(), &mut rng);
+    simulator.local.store.blocked.insert(event.id());
+    simulator.publish_there_at(MINUTE / 2, event.clone());
+    simulator.run(MINUTE);
+    assert_eq!((simulator.counts().blocked, simulator.stored()), (1, 0));
+
+    simulator.upstream.store = Store::new();
+    simulator.local.store.blocked.clear();
+    simulator.publish_there_at(2 * MINUTE, event);
+    simulator.run(3 * MINUTE);
+    assert_eq!(simulator.stored(), 1);
 }
