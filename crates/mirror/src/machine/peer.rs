@@ -414,8 +414,9 @@ impl Peer {
 
     fn is_asking(&self) -> bool {
         let is_reconciling = self.session.asked_at().is_some() && !self.session.is_opening();
-        let awaits_login = self.is_unproven() && self.client.login().is_sent();
-        self.client.is_asking() || self.upload.is_asking() || is_reconciling || awaits_login
+        let awaits_proof = self.is_unproven()
+            && (self.client.login().is_sent() || self.session.asked_at().is_some());
+        self.client.is_asking() || self.upload.is_asking() || is_reconciling || awaits_proof
     }
 
     /// Whether the relay has never answered, and is not waited for long.
@@ -440,7 +441,8 @@ impl Peer {
     /// When a request is to show whether the relay works at all. A set may take long, or NIP-77 be ignored.
     fn proof_deadline(&self) -> Option<Duration> {
         let needs_proof = self.is_unproven() && !self.client.is_asking();
-        let wait = if self.tail.is_overdue() { Duration::ZERO } else { UNPROVEN_SESSION_MAX };
+        let is_in_doubt = self.tail.is_overdue() || self.fruitless > 0;
+        let wait = if is_in_doubt { Duration::ZERO } else { UNPROVEN_SESSION_MAX };
         if needs_proof { Some(self.session.asked_at()? + wait) } else { None }
     }
 

@@ -335,14 +335,16 @@ fn the_same_unknown_refusal_twice_is_final() {
 
 #[test]
 fn listed_relay_that_sends_a_challenge_and_falls_silent_costs_seconds() {
-    for settings in [once(), with_key(once()), Settings::default()] {
+    // Five seconds on the first connection and ten on the second. A login or a subscription adds a wait.
+    for (settings, seconds_max) in [(once(), 17), (with_key(once()), 25), (Settings::default(), 25)]
+    {
         let behaviour = Behaviour { ignores: 1, ..Profile::Chorus.behaviour() };
         let rng = &mut TestRng::seed_from_u64(10);
         let mut simulator = mirror(settings.clone(), behaviour, &[], rng);
         simulator.make_machine = Machine::visiting;
         simulator.restart(settings, Duration::ZERO);
         assert!(matches!(simulator.end(), End::Unreachable(_)));
-        assert!(simulator.now() < Duration::from_secs(25), "{:?}", simulator.now());
+        assert!(simulator.now() < Duration::from_secs(seconds_max), "{:?}", simulator.now());
     }
 }
 
