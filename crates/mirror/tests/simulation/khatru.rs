@@ -110,6 +110,19 @@ fn upload_to_a_relay_that_caps_its_sets_sends_each_event_once() {
 }
 
 #[test]
+fn upload_neither_counts_nor_sends_what_a_capped_set_leaves_out() {
+    run_seeds("upload_neither_counts_nor_sends_what_a_capped_set_leaves_out", 2, |rng| {
+        let events = history(1_501, 60, &[1]);
+        let lacking = rng.random_range(0..20);
+        let mut simulator = upload(Profile::Pyramid.behaviour(), &events, rng);
+        events[lacking..].iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        assert_eq!((simulator.end(), held(&simulator).len()), (End::Converged, 1_501));
+        let counts = simulator.counts();
+        assert_eq!((counts.have, counts.sent), (lacking as u64, lacking as u64));
+    });
+}
+
+#[test]
 fn events_that_need_a_login_cost_no_others() {
     run_seeds("events_that_need_a_login_cost_no_others", 10, |rng| {
         let events = history(90, 60, &[1]);

@@ -7,6 +7,7 @@ mod setbacks;
 use std::time::Duration;
 
 use zeolite_client::{Refusal, Refused};
+use zeolite_proto::EventId;
 use zeolite_reconcile::{Body, Ranges};
 
 use self::queue::{Barrier, Preparation, Queue, Task};
@@ -50,15 +51,30 @@ struct Comparison {
     /// All differences are known, and the session belongs to the check.
     is_compared: bool,
     check: Option<SetCheck>,
+    /// Local events that the set lacks. They wait for its check, since a truncated set also lacks
+    /// events that the relay has.
+    unsent: Vec<EventId>,
     /// Something was found that nothing explains.
     differs: bool,
     /// There was no room for all that was found.
     is_cut: bool,
 }
 
+impl Comparison {
+    fn send_unsent(&mut self, work: &mut Work<'_>) {
+        let up = work.transfers.send_or_look_up(&std::mem::take(&mut self.unsent), work.peer);
+        if up.differs && self.task.rounds == 0 {
+            self.check.iter_mut().for_each(SetCheck::note_upload);
+        }
+        self.differs |= up.differs;
+        self.is_cut |= up.is_cut;
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Comparing {
     is_dry_run: bool,
+    unsent_ids_max: usize,
     sample_sizes: SampleSizes,
     staged: StagedOutlines,
     /// The piece whose unchanged outline is checked by a sample. It differs from visit to visit.
@@ -90,6 +106,7 @@ impl Comparing {
         let sampled = queue.waiting.get((jitter * queue.waiting.len() as f64) as usize);
         Self {
             is_dry_run: settings.dry_run,
+            unsent_ids_max: settings.limits.waiting_ids_max,
             sample_sizes,
             staged: StagedOutlines::new(jitter, work),
             sampled: sampled.or(queue.waiting.front()).map(|task| task.window.piece.key),
@@ -175,6 +192,7 @@ impl Comparing {
             is_answered: false,
             is_compared: false,
             check,
+            unsent: Vec::new(),
             differs: false,
             is_cut: false,
         });
@@ -194,6 +212,9 @@ impl Comparing {
             _ => None,
         };
         let Some(checked) = checked else { return };
+        if matches!(checked, Checked::Contradicted(_)) {
+            comparison.unsent.clear();
+        }
         let Some(Comparison { task, differs, is_cut, .. }) = self.end_comparison(work) else {
             return;
         };
@@ -260,15 +281,17 @@ impl Comparing {
         }
     }
 
-    /// Frees what both sides hold for the comparison.
+    /// Sends the events that were held back, and frees what both sides hold for the comparison.
     fn end_comparison(&mut self, work: &mut Work<'_>) -> Option<Comparison> {
-        let comparison = self.comparison.take()?;
+        let mut comparison = self.comparison.take()?;
+        comparison.send_unsent(work);
         work.peer.close_session();
         work.peer.push_effect(Effect::EndReconcile);
         Some(comparison)
     }
 
     pub(super) fn cancel(&mut self, work: &mut Work<'_>) {
+        self.comparison.iter_mut().for_each(|comparison| comparison.unsent.clear());
         self.end_comparison(work);
     }
 
@@ -408,12 +431,14 @@ impl Comparing {
             work.transfers.insist(&need);
         }
         let down = work.transfers.fetch(&need, work.peer);
-        let up = work.transfers.send_or_look_up(if is_main { &have } else { &[] }, work.peer);
-        if up.differs && comparison.task.rounds == 0 {
-            comparison.check.iter_mut().for_each(SetCheck::note_upload);
+        comparison.differs |= down.differs;
+        comparison.is_cut |= down.is_cut;
+        if is_main {
+            comparison.unsent.extend(have);
         }
-        comparison.differs |= down.differs || up.differs;
-        comparison.is_cut |= down.is_cut || up.is_cut;
+        if comparison.check.is_none() || comparison.unsent.len() > self.unsent_ids_max {
+            comparison.send_unsent(work);
+        }
         comparison.is_answered = work.peer.session.is_answered();
         comparison.is_compared = next.is_none();
         comparison.held = match mode {
