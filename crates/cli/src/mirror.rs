@@ -258,9 +258,8 @@ impl Ended {
         self.reporter.finish(&self.outcome)?;
         match self.outcome.end() {
             end if end.is_success() => {}
-            End::Incomplete(_) if self.reporter.has_text_summary() => {
-                bail!("incomplete; see above")
-            }
+            end @ End::Unreachable(_) if self.outcome.mirrors.len() > 1 => bail!("{end}"),
+            _ if self.reporter.has_text_summary() => bail!("incomplete; see above"),
             end => bail!("{end}"),
         }
         Ok(if self.was_interrupted { Exit::Interrupted } else { Exit::Done })

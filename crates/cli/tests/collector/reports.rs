@@ -108,29 +108,66 @@ fn wrong_usage_says_what_to_do_and_does_nothing() {
     assert!(server.log().is_empty() && !collector.0.path("db").exists());
 }
 
+/// The verdict on a run for one person whose only relay has this fault, and the rest of the summary.
+fn summary(fault: Fault, notes: usize, flags: &str) -> (String, String) {
+    let mut people = People::new();
+    let home = Upstream::with(fault, "");
+    home.hold(&people.notes(ALICE, notes));
+    let index = Upstream::holding(&[people.relay_list(ALICE, &[&home])]);
+    let line = format!("--db db --once {} {flags}", people.alice_from(&index.url));
+    let ran = Collector::new().line(&line);
+    let (_, summary) = ran.stderr.split_once("\npeople: ").expect(&ran.stderr);
+    let (verdict, rest) = summary.split_once('\n').expect(&ran.stderr);
+    assert!(rest.starts_with("You: "), "{}", ran.stderr);
+    (verdict.to_owned(), rest.to_owned())
+}
+
 #[test]
-fn summary_begins_with_one_true_verdict_and_gives_each_cause_once() {
-    let summary = |fault, notes, flags: &str| {
-        let mut people = People::new();
-        let home = Upstream::with(fault, "");
-        home.hold(&people.notes(ALICE, notes));
-        let index = Upstream::holding(&[people.relay_list(ALICE, &[&home])]);
-        let line = format!("--db db --once {} {flags}", people.alice_from(&index.url));
-        let ran = Collector::new().line(&line);
-        let (_, summary) = ran.stderr.split_once("\npeople: ").expect(&ran.stderr);
-        let (verdict, rest) = summary.split_once('\n').expect(&ran.stderr);
-        assert!(rest.starts_with("You: "), "{}", ran.stderr);
-        (verdict.to_owned(), rest.to_owned())
-    };
+fn summary_says_converged_only_over_a_copy_with_notes() {
     assert_eq!(summary(Fault::None, 3, "").0, "converged");
     assert_eq!(summary(Fault::None, 0, "").0, "finished, but found no notes");
+}
+
+#[test]
+fn summary_reports_an_inbox_that_refuses_all_mentions_once() {
     for flags in ["", "--verbose"] {
         let (verdict, rest) = summary(Fault::RefusesTags, 3, flags);
         assert_eq!(verdict, "finished, but your inbox was not read completely");
         assert_eq!(rest.matches("mentions are private").count(), 1, "{rest}");
+    }
+}
 
-        let (verdict, rest) = summary(Fault::RefusesAll, 3, &format!("--restore {flags}"));
+#[test]
+fn summary_reports_an_inbox_that_refuses_replies_but_not_one_that_refuses_messages() {
+    let (verdict, rest) = summary(Fault::NotesNeedAuthors, 3, "--verbose");
+    assert_eq!(verdict, "finished, but your inbox was not read completely", "{rest}");
+    assert_eq!(rest.matches("replies and other mentions may be missing").count(), 1, "{rest}");
+    assert_eq!(rest.matches("an author must be specified").count(), 1, "{rest}");
+    assert_eq!(summary(Fault::RefusesMessages, 3, "").0, "converged");
+}
+
+#[test]
+fn summary_of_a_failed_restore_gives_the_cause_once() {
+    let check = |flags| {
+        let (verdict, rest) = summary(Fault::RefusesAll, 3, flags);
         assert_eq!(verdict, "incomplete");
         assert_eq!(rest.matches("not today").count(), 1, "{rest}");
+    };
+    // Each run spends most of its time pausing between rejected requests.
+    std::thread::scope(|scope| {
+        scope.spawn(|| check("--restore"));
+        check("--restore --verbose");
+    });
+}
+
+#[test]
+fn failure_of_a_lone_upstream_is_quoted_once() {
+    for (why, flags) in [("blocked: no sync", "--mode negentropy"), ("auth-required: log in", "")] {
+        let behaviour =
+            Behaviour { closed: Some(why), neg_error: Some(why), ..Behaviour::default() };
+        let relay = FakeRelay::start(behaviour);
+        let ran = Collector::new().line(&format!("--db db --once --from {} {flags}", relay.url));
+        let (_, end) = ran.stderr.split_once("finished: ").expect(&ran.stderr);
+        assert_eq!((ran.code, end.matches(why).count()), (1, 1), "{}", ran.stderr);
     }
 }

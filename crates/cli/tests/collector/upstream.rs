@@ -29,6 +29,8 @@ pub(crate) enum Fault {
     NeedsKinds,
     /// A filter for mentions is refused, and one for authors is served.
     RefusesTags,
+    /// Filters that can match notes need authors, as with khatru's `AntiSyncBots` policy.
+    NotesNeedAuthors,
     RefusesAll,
     /// A filter that names kind 5 first is refused.
     RefusesDeletions,
@@ -67,6 +69,11 @@ impl Fault {
             }
             Self::RefusesTags if filter["#p"].is_array() => {
                 Some("restricted: mentions are private".into())
+            }
+            Self::NotesNeedAuthors if filter.is_object() && filter["authors"].is_null() => {
+                (filter["kinds"].is_null() || kinds.any(|kind| kind == 1)).then(|| {
+                    "blocked: an author must be specified to get their kind:1 notes".into()
+                })
             }
             Self::RefusesAll if filter.is_object() => Some("blocked: not today".into()),
             Self::RefusesMessages => kinds

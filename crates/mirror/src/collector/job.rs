@@ -227,7 +227,14 @@ impl Job {
         next: Option<Duration>,
     ) {
         if result.is_complete() && turn == Turn::Added {
-            // It says nothing about the other wants.
+            // It says nothing about the other wants, so it only adds its notes.
+            if let Some(JobResult { findings, .. }) = &mut self.result {
+                for note in result.findings {
+                    if findings.iter().all(|earlier| earlier.cause != note.cause) {
+                        findings.push(note);
+                    }
+                }
+            }
             return;
         }
         self.failures = if result.is_complete() { 0 } else { self.failures + 1 };

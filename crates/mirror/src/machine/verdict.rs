@@ -33,6 +33,8 @@ pub(super) enum Observation {
         kinds: BTreeSet<Kind>,
         text: String,
     },
+    /// Among those kinds are public mentions of a collector's people.
+    MentionsRefused,
     /// The upstream has ended answers with these words, and left out events that need a login.
     Redacted(String),
     /// The pages of this span have a flaw.
@@ -108,6 +110,7 @@ impl Observation {
             Self::Refused { .. } => Cause::Refused,
             Self::DeletionsRefused(_) => Cause::NoDeletions,
             Self::KindsRefused { .. } => Cause::RefusedKinds,
+            Self::MentionsRefused => Cause::InboxUnread,
             Self::Unread { flaw: Flaw::Dense, .. } => Cause::DenseSecond,
             Self::Unread { flaw: Flaw::IgnoresUntil, .. } => Cause::IgnoresUntil,
             Self::Unread { flaw: Flaw::Unsteady, .. } | Self::StillDiffers { .. } => {
@@ -313,6 +316,7 @@ fn say(observation: &Observation) -> String {
                 "events of kind {numbers} are not read: the upstream refuses them with \"{text}\""
             )
         }
+        Observation::MentionsRefused => "it rejects requests for some kinds of mentions".into(),
         Observation::Redacted(text) => format!("the upstream withholds events: \"{text}\""),
         Observation::Unread { span, flaw } => {
             let why = match flaw {
@@ -426,7 +430,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::RefusedHere => {
             "change those rules, or do without these events; --all-authors lifts policy.authors_only"
         }
-        // No observation has these causes. A collector gives its own advice.
+        // Only a collector reports these causes, and it gives its own advice.
         Cause::NotRestored
         | Cause::OnNoRelay
         | Cause::HeldBack

@@ -1,7 +1,7 @@
 //! The lines of progress and the summary, for people.
 
 use zeolite_mirror::{
-    Cause, Collection, End, Finding, Progress, Summary, UpstreamReport, UpstreamState,
+    Cause, Collection, End, Finding, Phase, Progress, Summary, UpstreamReport, UpstreamState,
 };
 
 use super::collection::{self, counted};
@@ -18,7 +18,10 @@ pub(super) fn line(progress: &Progress, seconds: f64) -> String {
     let rate = moved(counts) as f64 / seconds;
     let left = time_left(progress.time_left.map(|time| time.as_secs()));
     let found = progress.collection.as_deref().map(|it| format!("; {}", collection::brief(it)));
-    let trouble = trouble.as_ref().map(|trouble| format!("; {trouble}")).unwrap_or_default();
+    // The summary that follows has the cause of a failure.
+    let is_explained = *phase == Phase::Finished && progress.is_incomplete();
+    let trouble = trouble.as_ref().filter(|_| !is_explained);
+    let trouble = trouble.map(|trouble| format!("; {trouble}")).unwrap_or_default();
     format!(
         "{}: {} stored, {} sent, {need_waiting} to fetch, {have_waiting} to send, \
          {rate:.0} events/s{left}{}{trouble}",
@@ -112,7 +115,14 @@ fn verdict(mirror: &MirrorOutcome) -> String {
                 counted(behind as u64, "relay", "relays")
             )
         }
-        end => one_line(&end.to_string()),
+        end => {
+            let text = end.to_string();
+            let is_below = |why: &str| mirror.findings().iter().any(|it| it.what.contains(why));
+            match text.split_once(": ") {
+                Some((what, why)) if is_below(why) => what.to_owned(),
+                _ => one_line(&text),
+            }
+        }
     }
 }
 

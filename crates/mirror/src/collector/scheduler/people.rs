@@ -130,13 +130,15 @@ impl Scheduler {
 
     fn unread_inboxes(&self) -> Option<Finding> {
         let why_unread = |upstream: &Upstream| {
-            let asked = &upstream.jobs.get(&Task::Collect)?.wants;
+            let job = upstream.jobs.get(&Task::Collect)?;
+            let refusal = job.findings().iter().find(|it| it.cause == Cause::InboxUnread);
             let wants = self.lists.people.iter().map(|person| (Topic::Mentions, *person));
-            wants.filter(|want| asked.contains(want)).find_map(|want| {
-                match upstream.reading(&want, self.settings.is_bounded()) {
-                    Reading::Failed(why) => Some(format!("{} ({why})", upstream.shown())),
-                    Reading::Done | Reading::Waiting => None,
-                }
+            wants.filter(|want| job.wants.contains(want)).find_map(|want| {
+                let why = match upstream.reading(&want, self.settings.is_bounded()) {
+                    Reading::Failed(why) => why,
+                    Reading::Done | Reading::Waiting => &refusal?.what,
+                };
+                Some(format!("{} ({why})", upstream.shown()))
             })
         };
         let relays: Vec<String> = self.upstreams.values().filter_map(why_unread).collect();

@@ -98,7 +98,9 @@ impl Scheduler {
         for upstream in self.ours() {
             let mut counted = Vec::new();
             let is_failing = self.why_failing(upstream).is_some();
-            for finding in upstream.reported_jobs().flat_map(Job::findings) {
+            let findings = upstream.reported_jobs().flat_map(Job::findings);
+            // Only the inboxes of the named people are reported, by `findings_of_people`.
+            for finding in findings.filter(|finding| finding.cause != Cause::InboxUnread) {
                 let is_grave = is_failing || finding.cause == Cause::LocalFailure;
                 let is_failure = finding.is_failure && is_grave;
                 let key = (Reverse(is_failure), finding.cause);

@@ -31,6 +31,9 @@ impl CatchUp {
                 if has_deletions(&window) && !is_of_mentions {
                     work.evidence.add(Observation::DeletionsRefused(refused.text.clone()));
                 }
+                if is_of_mentions && kinds(&window).iter().any(|kind| !kind.is_confidential()) {
+                    work.evidence.add(Observation::MentionsRefused);
+                }
                 let kinds = kinds(&window).iter().copied().collect();
                 work.evidence.add(Observation::KindsRefused { kinds, text: refused.text });
             }
