@@ -3,7 +3,7 @@
 //!
 //! 1. Sample the newest events by `REQ`.
 //! 2. Find the oldest events of the set, by asking about ever smaller ranges at its beginning.
-//! 3. Ask by `REQ` for all events up to their time.
+//! 3. Ask by `REQ` for all events up to their time. If one second fills the answer, ask for what is older too.
 //! 4. Ask the set for each event that came. One that it lacks may be newer than the set. It is a
 //!    contradiction if a new set lacks it too, and the relay still serves it.
 //!
@@ -38,6 +38,9 @@ const DESCENTS_MAX: u32 = 16;
 
 /// The limit of the request for the oldest events. chorus refuses a higher one.
 const OLDER_EVENTS: u64 = 100;
+
+/// An answer with so many events of one second may have had no room for older ones.
+const CROWD_EVENTS: usize = 10;
 
 /// An event of this age may have come while the set was compared.
 const NEW_S: u64 = 600;
@@ -122,6 +125,8 @@ pub(super) struct SetCheck {
     is_growing: bool,
     /// The relay does not give all of the oldest events that it lists.
     hides_oldest: bool,
+    /// The events below the oldest second of the set have been requested.
+    has_passed_crowd: bool,
     witnesses: Witnesses,
     /// How many refusals the relay had given when the check began.
     earlier_refusals: u64,
@@ -144,6 +149,7 @@ impl SetCheck {
             is_growing: false,
             refuses_bare_ids: peer.refuses_bare_ids,
             hides_oldest: false,
+            has_passed_crowd: false,
             witnesses: Witnesses::default(),
             earlier_refusals: peer.client.refusals(),
             doubt: None,
@@ -405,6 +411,13 @@ impl SetCheck {
         if times().filter(|time| *time > until.max(1)).count() > 1 {
             let may_be_cut = oldest <= until && peer.known().is_cap(events.len());
             self.stage = Stage::Narrow { until, page: may_be_cut.then_some(events.len()) };
+        } else if self.stage == Stage::Members
+            && events.len() >= CROWD_EVENTS
+            && oldest == until
+            && until > self.window.span.since.max(1)
+            && !std::mem::replace(&mut self.has_passed_crowd, true)
+        {
+            self.stage = Stage::Older { until: until - 1 };
         }
     }
 

@@ -41,6 +41,20 @@ fn cut_set_is_noticed_whatever_the_sink_holds() {
 }
 
 #[test]
+fn set_that_is_cut_within_a_crowded_second_is_noticed() {
+    let older = (0..30).map(|at| note(WALL - 9_000 - at, 0));
+    let events: Vec<_> = (0..150).map(|at| note(WALL - 5_000, at)).chain(older).collect();
+    for results_max in [20, 100, 500] {
+        let behaviour = Behaviour { set_events_max: 100, results_max, ..Behaviour::default() };
+        let mut rng = rng();
+        let mut simulator = mirror(once(), behaviour, &events, &mut rng);
+        let is_success = simulator.end().is_success();
+        assert!(simulator.finding(Cause::Contradicted).is_some(), "{results_max}");
+        assert_eq!((is_success, simulator.stored() == 180), (results_max == 500, is_success));
+    }
+}
+
+#[test]
 fn set_that_is_cut_within_a_long_run_of_hidden_events_is_noticed() {
     let events = history(300, 10, &[1]);
     let behaviour =
