@@ -1,12 +1,14 @@
 //! A catch-up: its stages, and how it is planned anew when the upstream shows a limit.
 //!
 //! ```text
-//!   list check --> record check --> comparing (NIP-77) --windows left--> reading (pages) --> offering (by id) --> privilege check
+//!   list check --> order check --> record check --> comparing (NIP-77)
+//!     --windows left--> reading (pages) --> offering (by id) --> privilege check
 //! ```
 
 mod comparing;
 mod list_check;
 mod offering;
+mod order_check;
 mod outlining;
 mod own_ranges;
 mod presence_check;
@@ -62,6 +64,7 @@ pub(super) enum Occasion {
 enum Stage {
     Idle,
     Lists(ListCheck),
+    Order,
     Record(Box<RecordCheck>),
     Comparing(Box<Comparing>),
     Reading(Box<Reading>),
@@ -240,7 +243,8 @@ impl CatchUp {
             let is_last_stage = matches!(self.stage, Stage::Privileges(_));
             let next = match &mut self.stage {
                 Stage::Idle => None,
-                Stage::Lists(check) => check.pump(work.peer).then(|| self.check_record(work)),
+                Stage::Lists(check) => check.pump(work.peer).then(|| self.check_order(work)),
+                Stage::Order => work.peer.probe.is_idle().then(|| self.check_record(work)),
                 Stage::Record(check) => check.pump(work).then(|| self.compare(work)),
                 Stage::Comparing(comparing) => {
                     comparing.pump(work).map(|left| self.read(left, work))
@@ -265,6 +269,15 @@ impl CatchUp {
             }
             self.plan(work);
         }
+    }
+
+    fn check_order(&mut self, work: &mut Work<'_>) -> Stage {
+        if self.settings.dir.is_down()
+            && order_check::begin(&self.windows(&[Role::Main]), work.peer)
+        {
+            return Stage::Order;
+        }
+        self.check_record(work)
     }
 
     fn check_record(&mut self, work: &mut Work<'_>) -> Stage {
@@ -410,6 +423,13 @@ impl CatchUp {
                 self.take_setback(work);
             }
             (Stage::Offering(stage), PeerEvent::Lookup(event)) => stage.take(event, work),
+            (Stage::Order, PeerEvent::Probed(probed)) => {
+                if let Some(refused) = order_check::fault(&probed) {
+                    work.peer.known_mut().note_kindless_refusal(refused);
+                    work.peer.client.note_gain();
+                    self.plan(work);
+                }
+            }
             (Stage::Record(check), PeerEvent::Probed(probed)) => check.take(probed, work),
             (Stage::Privileges(check), PeerEvent::Probed(probed)) => check.take(&probed, work),
             (Stage::Lists(check), PeerEvent::Probed(probed)) => {
@@ -445,7 +465,11 @@ impl CatchUp {
             Stage::Comparing(comparing) => comparing.reconciled(id, result, work),
             Stage::Reading(reading) => reading.reconciled(id, result, work),
             Stage::Offering(offering) => offering.reconciled(id, result, work),
-            Stage::Idle | Stage::Lists(_) | Stage::Record(_) | Stage::Privileges(_) => {}
+            Stage::Idle
+            | Stage::Lists(_)
+            | Stage::Order
+            | Stage::Record(_)
+            | Stage::Privileges(_) => {}
         }
     }
 }

@@ -40,11 +40,16 @@ fn mentions_of_all_kinds_come_from_an_index_that_is_sorted_by_kind() {
             parse(&factory.draft(1).kind(kind).at(WALL - 100 - at).tag(&["p", &me]).build())
         };
         let events: Vec<Event> = (0..rng.random_range(30..120)).map(&mut mention).collect();
-        for profile in [Profile::Haven, Profile::Pyramid] {
-            let settings = Settings { filter: Filter::new().tag('p', [&me]), ..once() };
-            let mut simulator = mirror(settings, profile.behaviour(), &events, rng);
-            let result = (simulator.end(), simulator.stored());
-            assert_eq!(result, (End::Converged, events.len()), "{profile:?}");
+        // The index ends a query at the first event before `since`, which may be the very first.
+        for wanted in [events.len(), 2, rng.random_range(1..events.len())] {
+            let since = events.get(wanted).map(|older| older.created_at().saturating_add(1));
+            let filter = Filter { since, ..Filter::new().tag('p', [&me]) };
+            for profile in [Profile::Haven, Profile::Pyramid] {
+                let settings = Settings { filter: filter.clone(), ..once() };
+                let mut simulator = mirror(settings, profile.behaviour(), &events, rng);
+                let result = (simulator.end(), simulator.stored());
+                assert_eq!(result, (End::Converged, wanted), "{profile:?}");
+            }
         }
     });
 }

@@ -154,6 +154,22 @@ fn feed_is_filled_beyond_the_relays_cap() {
 }
 
 #[test]
+fn feed_of_mentions_is_filled_from_an_index_that_is_sorted_by_kind() {
+    let (mut factory, now) = (Factory::new(1), now());
+    let me = factory.pubkey(0);
+    let mention = |at: u64| {
+        let kind = [1, 7, 9735][at as usize % 3];
+        parse(&factory.draft(1).kind(kind).at(now - 1_000 - at).tag(&["p", &me]).build())
+    };
+    let relay = Relay::start(Profile::Pyramid.behaviour(), &Vec::from_iter((0..60).map(mention)));
+    let (_dir, db) = open(Options::new());
+    let filter = Filter::new().tag('p', [&me]).limit(10);
+    let sync = db.sync(&relay.url, &filter).unwrap();
+    relay.wait_until_live(&sync).unwrap();
+    assert_eq!(dates(db.query(&filter).unwrap()), dates(relay.rows(&filter)));
+}
+
+#[test]
 fn page_of_a_quiet_person_is_filled_after_an_eviction() {
     let day = 86_400;
     let relay = Relay::start(Behaviour::without_negentropy(), &notes(1, 10 * day..10 * day + 5));

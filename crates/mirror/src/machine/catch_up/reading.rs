@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use zeolite_client::{Refusal, Refused, is_rare};
-use zeolite_proto::{Filter, Timestamp};
+use zeolite_proto::Timestamp;
 
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::coverage::Lane;
@@ -192,14 +192,6 @@ impl Reading {
         match event {
             PageEvent::Asked | PageEvent::Came(..) => {}
             PageEvent::Read(window, items) => self.take_read(&window, items, work),
-            // khatru's LMDB backend does so only for mentions without kinds.
-            PageEvent::Unread(window, Flaw::IgnoresUntil)
-                if is_kindless_tag_query(&window.piece.filter)
-                    && work.peer.known().kindless_refusal().is_none() =>
-            {
-                let text = "it ignores `until` in a filter without kinds";
-                self.setback = Some(Setback::Refused(window, Refused::new(Refusal::Final, text)));
-            }
             PageEvent::Unread(window, flaw) => {
                 work.transfers.counts.dense_seconds += u64::from(flaw == Flaw::Dense);
                 work.coverage.bar(&window);
@@ -290,10 +282,6 @@ impl Reading {
             Err(error) => work.evidence.add(Observation::LocalFailed(error.into_text())),
         }
     }
-}
-
-fn is_kindless_tag_query(filter: &Filter) -> bool {
-    filter.kinds.is_none() && !filter.tags.is_empty()
 }
 
 /// A piece has one place at which its skim goes on. So the windows that NIP-77 has left of it are skimmed as one.

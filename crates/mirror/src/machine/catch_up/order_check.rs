@@ -1,0 +1,29 @@
+//! Checks that a relay answers a tag filter without kinds in order of time. khatru's LMDB backend sorts
+//! mentions by kind first, ignores `until`, and stops at the first event before `since`. Its pages and
+//! its NIP-77 sets then agree with each other, and both lack events.
+
+use zeolite_client::{Refusal, Refused};
+use zeolite_proto::{Filter, Timestamp};
+
+use crate::machine::peer::{Peer, Probed};
+use crate::machine::window::Window;
+
+/// A time before all events. Some relays take 0 for no bound.
+const UNTIL: Timestamp = Timestamp(2);
+
+/// Sends the probe. False if no window needs it.
+pub(super) fn begin(windows: &[Window], peer: &mut Peer) -> bool {
+    let mut filters = windows.iter().map(|window| &window.piece.filter);
+    let filter = filters.find(|filter| filter.kinds.is_none() && !filter.tags.is_empty());
+    let Some(filter) = filter.filter(|_| peer.known().kindless_refusal().is_none()) else {
+        return false;
+    };
+    peer.probe(Filter { since: None, until: Some(UNTIL), ..filter.clone() }.limit(1));
+    true
+}
+
+/// Why the filters must name their kinds, if the answer shows that they must.
+pub(super) fn fault(probed: &Probed) -> Option<Refused> {
+    let has_newer = probed.iter().flatten().any(|event| event.created_at() > UNTIL);
+    has_newer.then(|| Refused::new(Refusal::Final, "it ignores `until` in a filter without kinds"))
+}
