@@ -55,6 +55,18 @@ fn mentions_of_all_kinds_come_from_an_index_that_is_sorted_by_kind() {
 }
 
 #[test]
+fn crowded_second_is_read_where_a_large_limit_gets_a_small_page() {
+    run_seeds("crowded_second_is_read_where_a_large_limit_gets_a_small_page", 4, |rng| {
+        let crowd = (0..rng.random_range(26..50)).map(|at| note(WALL - 5_000, at));
+        let others = (0..300).map(|at| note(WALL - 101 - 20 * at, 0));
+        let events: Vec<_> = crowd.chain(others).collect();
+        let behaviour = Behaviour { results_max: 100, ..Profile::Pyramid.behaviour() };
+        let mut simulator = mirror(once(), behaviour, &events, rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, events.len()));
+    });
+}
+
+#[test]
 fn one_persons_notes_cost_few_filters() {
     run_seeds("one_persons_notes_cost_few_filters", 10, |rng| {
         let step = *[1, 60, 86_400].choose(rng).expect("three");

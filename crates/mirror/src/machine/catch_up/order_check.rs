@@ -8,8 +8,9 @@ use zeolite_proto::{Filter, Timestamp};
 use crate::machine::peer::{Peer, Probed};
 use crate::machine::window::Window;
 
-/// A time before all events. Some relays take 0 for no bound.
-const UNTIL: Timestamp = Timestamp(2);
+/// September 2020, before the first Nostr events. A much earlier time would get an empty answer from
+/// that backend, which compares its first two bytes with the kind.
+const UNTIL: Timestamp = Timestamp(1_600_000_000);
 
 /// Sends the probe. False if no window needs it.
 pub(super) fn begin(windows: &[Window], peer: &mut Peer) -> bool {

@@ -90,10 +90,14 @@ impl Upstream {
         is_left
     }
 
-    /// LMDB's index of `p` tags is ordered by kind and then by time.
+    /// LMDB's index of `p` tags is ordered by kind and then by time. Without kinds, the first two bytes of
+    /// `until` take the place of the highest kind.
     fn mentions_of_any_kind(&self, filter: &Filter, limit: u64) -> Vec<Event> {
         let timeless = Filter { since: None, until: None, ..filter.clone() };
         let mut events = self.newest(&timeless, u64::MAX);
+        events.retain(|event| {
+            filter.until.is_none_or(|until| u64::from(event.kind().0) < until.0 >> 16)
+        });
         events.sort_by_key(|event| Reverse(event.kind()));
         let recent =
             events.into_iter().take_while(|event| Some(event.created_at()) >= filter.since);
@@ -102,10 +106,13 @@ impl Upstream {
 
     fn khatru_stored(&self, profile: Profile, filter: &Filter) -> Vec<Event> {
         let mut filter = filter.clone();
+        let lowered_max = self.behaviour.results_max;
         let limit = match (profile, filter.limit) {
             (Profile::KhatruSql, limit) => limit.unwrap_or(100).min(100),
             _ if filter.ids.is_some() => u64::MAX,
-            (Profile::Pyramid, limit) => limit.unwrap_or(500).min(500),
+            // LMDB answers a limit above the operator's maximum with a quarter of that.
+            (Profile::Pyramid, Some(limit)) if limit > lowered_max => lowered_max / 4,
+            (Profile::Pyramid, limit) => limit.unwrap_or(lowered_max).min(500),
             // Badger takes a limit above its largest for none.
             (_, Some(limit @ ..=1_000)) => limit,
             _ => 250,

@@ -32,6 +32,9 @@ const RECENT_GAP_LIMIT: usize = 100;
 /// By how much the limit grows after a page with new events.
 const LIMIT_GROWTH: usize = 8;
 
+/// A page that ends with so many events of one second may be cut, although others were larger.
+const CROWD_EVENTS: usize = 8;
+
 /// Requests in a row that leave the cursor where it is. A whole ladder takes about 200.
 const STALLS_MAX: u32 = 400;
 
@@ -429,6 +432,13 @@ impl Pager {
             self.take_climb(Climb::Bottom, known, out);
         } else if edge == 0 {
             self.step = Step::Below { edge };
+        } else if is_page
+            && !is_large
+            && edge >= CROWD_EVENTS
+            && page.limit > known.largest_answer()
+        {
+            // khatru answers a limit above its maximum with a quarter of that maximum.
+            self.limit = Some(known.largest_answer());
         } else if is_page && was_wide && may_be_cut {
             // The next page begins at the cursor, and has more room.
         } else if is_page && page.is_full() && page.limit < sizes.most && page.len() >= page.limit {
