@@ -67,6 +67,30 @@ fn crowded_second_is_read_where_a_large_limit_gets_a_small_page() {
 }
 
 #[test]
+fn events_that_come_once_for_each_mentioned_person_fill_a_page() {
+    run_seeds("events_that_come_once_for_each_mentioned_person_fill_a_page", 10, |rng| {
+        let mut factory = Factory::unsigned(32);
+        let people: Vec<String> =
+            (0..rng.random_range(2..9)).map(|at| factory.pubkey(at)).collect();
+        let mut mention = |at: u64, number: u32| {
+            let tags = people.iter().map(|key| vec!["p".to_owned(), key.clone()]).collect();
+            parse(&factory.draft(1).at(at).content(&number.to_string()).tags(tags).build())
+        };
+        let settings = Settings { filter: Filter::new().kinds([1]).tag('p', &people), ..once() };
+        let earlier = [mention(WALL - 9_000, 0), mention(WALL - 8_000, 0)];
+        // The second in which the first run took place is only sampled afterwards.
+        let time = *[WALL, WALL + 100].choose(rng).expect("two");
+        let crowd: Vec<Event> = (0..rng.random_range(2..25)).map(|at| mention(time, at)).collect();
+        let mut simulator = mirror(settings.clone(), Profile::Haven.behaviour(), &earlier, rng);
+        assert_eq!(simulator.end(), End::Converged);
+        crowd.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        simulator.restart(settings, HOUR);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 2 + crowd.len()));
+        assert_eq!(simulator.counts().unasked, 0);
+    });
+}
+
+#[test]
 fn one_persons_notes_cost_few_filters() {
     run_seeds("one_persons_notes_cost_few_filters", 10, |rng| {
         let step = *[1, 60, 86_400].choose(rng).expect("three");

@@ -207,11 +207,14 @@ impl Paging {
         let Reader { window, method, asked: Some((_, page)) } = &mut self.readers[at] else {
             return Taken::Unasked;
         };
+        let item = (event.created_at(), event.id());
+        if page.take_repeat(&item) {
+            return Taken::Fine;
+        }
         if !page.take(event.view()) {
             return Taken::Unasked;
         }
         client.note_progress();
-        let item = (event.created_at(), event.id());
         let is_new = match method {
             Method::Whole(pager) => pager.is_new(&item),
             Method::Skim(_) => page.span.contains(item.0.0),

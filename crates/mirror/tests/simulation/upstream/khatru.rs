@@ -127,8 +127,22 @@ impl Upstream {
         {
             return self.mentions_of_any_kind(&filter, limit);
         }
-        self.newest(&filter, limit)
+        let events = self.newest(&filter, limit);
+        if profile == Profile::Haven && filter.ids.is_none() {
+            // LMDB reads the index of each tag value, and merges the results with their duplicates.
+            let copies = |event: &Event| mentions(event, &filter).max(1);
+            let repeated = events.iter().flat_map(|event| vec![event.clone(); copies(event)]);
+            return repeated.take(limit as usize).collect();
+        }
+        events
     }
+}
+
+/// How many of the filter's `p` values the event has.
+fn mentions(event: &Event, filter: &Filter) -> usize {
+    let tagged = Filter::new().tag('p', event.tag_values("p"));
+    let wanted = filter.tags.iter().filter(|tag| tag.letter == b'p').flat_map(|tag| &tag.values);
+    wanted.filter(|value| tagged.tags.iter().any(|tag| tag.values.contains(value))).count()
 }
 
 fn objection(profile: Profile, filter: &Filter) -> Option<String> {

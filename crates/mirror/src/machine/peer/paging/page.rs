@@ -59,6 +59,7 @@ pub(super) struct Page {
     /// The events that have come, in their order. Their times need not match.
     items: Vec<Item>,
     distinct: HashSet<Item>,
+    repeats: usize,
     pub hint: EoseHint,
 }
 
@@ -79,6 +80,7 @@ impl Page {
             timeless: as_answered,
             items: Vec::new(),
             distinct: HashSet::new(),
+            repeats: 0,
             hint: EoseHint::None,
         }
     }
@@ -101,6 +103,14 @@ impl Page {
         &self.filters
     }
 
+    /// Counts an event that has come before, up to the limit. khatru's LMDB backend sends an event once for each
+    /// tag value that it matches, and every copy takes a place in the page.
+    pub(super) fn take_repeat(&mut self, item: &Item) -> bool {
+        let is_repeat = self.contains(item) && self.places() < self.limit;
+        self.repeats += usize::from(is_repeat);
+        is_repeat
+    }
+
     /// Notes an event of the answer. False if it has come before, or does not match at any time.
     pub(super) fn take(&mut self, event: zeolite_proto::EventRef<'_>) -> bool {
         let item = (event.created_at(), event.id());
@@ -113,6 +123,11 @@ impl Page {
 
     pub(super) fn len(&self) -> usize {
         self.items.len()
+    }
+
+    /// How much of the limit the relay has used.
+    pub(super) fn places(&self) -> usize {
+        self.len() + self.repeats
     }
 
     pub(super) fn contains(&self, item: &Item) -> bool {
@@ -150,6 +165,6 @@ impl Page {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        self.len() >= self.limit || self.hint == EoseHint::More
+        self.places() >= self.limit || self.hint == EoseHint::More
     }
 }

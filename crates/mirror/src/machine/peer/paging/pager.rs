@@ -81,8 +81,11 @@ struct Advances {
 #[derive(Debug)]
 enum Step {
     Page,
-    /// The second of the cursor again, without `since`: does the answer reach older events?
-    Reach,
+    /// The second of the cursor again, without `since`: does the answer reach older events? So many
+    /// places of that second go to repeated events.
+    Reach {
+        repeats: usize,
+    },
     /// A short span that ends with the second of the cursor, since the relay fails on large pages of long ones.
     ShortSpan,
     /// A page without `since` from below the second of the cursor, of which so many events have come.
@@ -174,7 +177,9 @@ impl Pager {
             Step::Page => {
                 page(filter, since, self.until, self.limit.unwrap_or(sizes.usual).min(sizes.most))
             }
-            Step::Reach => page(filter, open, self.cursor, sizes.most.min(self.known.len() + 2)),
+            Step::Reach { repeats } => {
+                page(filter, open, self.cursor, sizes.most.min(self.known.len() + repeats + 2))
+            }
             Step::ShortSpan => {
                 page(filter, self.cursor.saturating_sub(SHORT_SPAN_S), self.cursor, sizes.most)
             }
@@ -205,7 +210,8 @@ impl Pager {
         }
         self.failures += 1;
         let at_cursor = self.known.iter().filter(|(time, _)| time.0 == self.cursor).count();
-        let is_crowded = 2 * at_cursor > usual && matches!(self.step, Step::Page | Step::Reach);
+        let is_crowded =
+            2 * at_cursor > usual && matches!(self.step, Step::Page | Step::Reach { .. });
         if is_crowded && self.failures >= FAILURES_BEFORE_SHORT_SPAN {
             self.step = Step::ShortSpan;
         }
@@ -261,7 +267,7 @@ impl Pager {
             *bounds = Bounds::Inclusive;
         } else {
             match &mut self.step {
-                Step::Page | Step::Reach => self.take_page(page, sizes, known, out),
+                Step::Page | Step::Reach { .. } => self.take_page(page, sizes, known, out),
                 Step::ShortSpan => self.take_short_span(page, known, out),
                 Step::Below { edge } => {
                     let edge = *edge;
@@ -399,7 +405,7 @@ impl Pager {
         self.known.retain(|(time, _)| time.0 <= self.until);
         self.advances.count += 1;
         self.advances.seconds = (newest - oldest).max(1);
-        self.advances.was_short = page.len() < page.limit.min(known.largest_answer());
+        self.advances.was_short = page.places() < page.limit.min(known.largest_answer());
         // Also after a short page: small ones overlap too little to show that a relay loses events.
         let grown = self.limit.map(|limit| limit * LIMIT_GROWTH);
         self.limit = grown.filter(|limit| *limit < sizes.usual);
@@ -414,7 +420,7 @@ impl Pager {
         known: &mut Knowledge,
         out: &mut Vec<Report>,
     ) {
-        let may_be_cut = page.is_full() || page.len() >= known.largest_answer();
+        let may_be_cut = page.is_full() || page.places() >= known.largest_answer();
         let was_wide = self.until > self.cursor;
         self.until = self.cursor;
         self.known.retain(|(time, _)| time.0 <= self.cursor);
@@ -441,14 +447,18 @@ impl Pager {
             self.limit = Some(known.largest_answer());
         } else if is_page && was_wide && may_be_cut {
             // The next page begins at the cursor, and has more room.
-        } else if is_page && page.is_full() && page.limit < sizes.most && page.len() >= page.limit {
+        } else if is_page
+            && page.is_full()
+            && page.limit < sizes.most
+            && page.places() >= page.limit
+        {
             self.limit = Some(page.limit * LIMIT_GROWTH);
         } else if page.is_full() && may_be_cut {
             out.push(Report::Unread(Span::second(self.cursor), Flaw::Dense));
             self.limit = None;
             self.go_below(Step::Page, out);
         } else if is_page && is_large && self.since() > 0 && !known.habits().ignores_limit {
-            self.step = Step::Reach;
+            self.step = Step::Reach { repeats: page.places() - page.len() };
         } else {
             let edge = if is_large { edge } else { 0 };
             self.go_below(Step::Below { edge }, out);
@@ -462,7 +472,7 @@ impl Pager {
         let second = Span::second(self.cursor);
         let has_known =
             self.known.iter().all(|item| !second.contains(item.0.0) || page.contains(item));
-        let may_be_cut = page.is_full() || known.is_cap(page.len());
+        let may_be_cut = page.is_full() || known.is_cap(page.places());
         if !has_known || (may_be_cut && !page.reaches_below(self.cursor)) {
             out.push(Report::Unread(second, Flaw::Dense));
         }

@@ -40,7 +40,7 @@ impl Skimmer {
         });
         self.budget = self.budget.saturating_sub(page.len());
         self.is_spent = self.budget == 0;
-        let may_be_cut = page.is_full() || 2 * page.len() >= known.largest_answer();
-        (may_be_cut && page.len() > 1 && !page.reaches_below(rest.until)).then_some(rest.until)
+        let may_be_cut = page.is_full() || 2 * page.places() >= known.largest_answer();
+        (may_be_cut && page.places() > 1 && !page.reaches_below(rest.until)).then_some(rest.until)
     }
 }
