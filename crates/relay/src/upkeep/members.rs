@@ -65,7 +65,8 @@ impl ContactLists {
             if !is_failing && let Err(error) = &updated {
                 tracing::error!(%error, "contact lists cannot be read; membership is unchanged");
             }
-            (rest, is_failing) = (start.elapsed() * MEMBERS_REST_FACTOR, updated.is_err());
+            rest = (start.elapsed() * MEMBERS_REST_FACTOR).min(MEMBERS_WAIT_MAX);
+            is_failing = updated.is_err();
         }
     }
 

@@ -14,6 +14,10 @@ use crate::limits::{
     RETENTION_PAUSE_FACTOR, RETENTION_PAUSE_FACTOR_BUSY, RETENTION_REST_FACTOR,
 };
 
+/// A slice that takes longer has met a stalled disk or a paused machine. Waits that are multiples of its
+/// time would leave the store above its limit for hours, so only this much counts.
+const SLICE_TIME_MAX: Duration = Duration::from_secs(1);
+
 /// The account of one pass.
 pub(super) struct Pace {
     bytes_max: u64,
@@ -32,19 +36,20 @@ impl Pace {
     pub(super) fn on_slice(&mut self, removed_bytes: u64, time: Duration) {
         self.removed_bytes += removed_bytes;
         if removed_bytes == 0 {
-            self.fruitless_time += time;
+            self.fruitless_time += time.min(SLICE_TIME_MAX);
         }
     }
 
-    /// The pause after a slice, as a multiple of its time.
-    pub(super) fn pause_factor(&self, bytes: u64, is_busy: bool) -> u32 {
-        if bytes > self.bytes_max {
+    /// The pause after a slice that has taken `time`.
+    pub(super) fn pause(&self, time: Duration, bytes: u64, is_busy: bool) -> Duration {
+        let factor = if bytes > self.bytes_max {
             0
         } else if is_busy {
             RETENTION_PAUSE_FACTOR_BUSY
         } else {
             RETENTION_PAUSE_FACTOR
-        }
+        };
+        time.min(SLICE_TIME_MAX) * factor
     }
 
     /// Who waits during the next removal. Nobody does while the store shrinks, so a bound that was
@@ -88,7 +93,7 @@ mod tests {
     /// A pass under a bound of 1,600 MB that has searched in vain for ten seconds.
     fn pace(start_mb: u64, removed_mb: u64) -> Pace {
         let mut pace = Pace::new(Some(1_600 * MB), start_mb * MB);
-        pace.on_slice(0, Duration::from_secs(10));
+        (0..10).for_each(|_| pace.on_slice(0, Duration::from_secs(1)));
         pace.on_slice(removed_mb * MB, Duration::ZERO);
         pace
     }
@@ -107,8 +112,18 @@ mod tests {
 
     #[test]
     fn slices_pause_only_within_the_bound() {
-        let factors = [1_600, 1_601].map(|mb| pace(1_650, 0).pause_factor(mb * MB, true));
-        assert_eq!(factors, [RETENTION_PAUSE_FACTOR_BUSY, 0]);
+        let time = Duration::from_millis(20);
+        let pauses = [1_600, 1_601].map(|mb| pace(1_650, 0).pause(time, mb * MB, true));
+        assert_eq!(pauses, [time * RETENTION_PAUSE_FACTOR_BUSY, Duration::ZERO]);
+    }
+
+    #[test]
+    fn stall_during_a_slice_does_not_put_retention_off() {
+        let (stall, period) = (Duration::from_secs(3_600), Duration::from_secs(60));
+        let mut pace = Pace::new(Some(1_600 * MB), 1_500 * MB);
+        pace.on_slice(0, stall);
+        assert!(pace.pause(stall, 1_500 * MB, true) <= Duration::from_secs(10));
+        assert!(pace.is_next_due(1_500 * MB, period, period));
     }
 
     #[test]

@@ -335,8 +335,8 @@ impl RetentionThread {
             let bytes = size.bytes()?;
             self.brake.borrow_mut().set(waiting.and(pace.waiting(bytes).or_else(for_disk)));
             let is_busy = !self.queue.is_empty();
-            let factor = if disk_allowance > 0 { 0 } else { pace.pause_factor(bytes, is_busy) };
-            let goes_on = pause(start.elapsed() * factor);
+            let time = if disk_allowance > 0 { Duration::ZERO } else { start.elapsed() };
+            let goes_on = pause(pace.pause(time, bytes, is_busy));
             start = Instant::now();
             Ok(goes_on)
         })?;
