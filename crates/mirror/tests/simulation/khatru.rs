@@ -164,6 +164,37 @@ fn upload_neither_counts_nor_sends_what_a_capped_set_leaves_out() {
 }
 
 #[test]
+fn interrupted_comparison_with_a_capped_set_counts_nothing_as_missing() {
+    run_seeds("interrupted_comparison_with_a_capped_set_counts_nothing_as_missing", 4, |rng| {
+        let events = history(1_501, 60, &[1]);
+        let mut simulator = upload(Profile::Pyramid.behaviour(), &events, rng);
+        events.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        let mut time = Duration::ZERO;
+        while simulator.counts().rounds == 0 {
+            time += Duration::from_millis(1);
+            simulator.run(time);
+        }
+        simulator.upstream.behaviour.drops = 1;
+        simulator.heal_at(time + Duration::from_millis(500));
+        assert_eq!(simulator.end(), End::Converged);
+        assert_eq!((simulator.counts().have, simulator.counts().sent), (0, 0));
+    });
+}
+
+#[test]
+fn capped_set_that_cannot_be_checked_counts_nothing_as_missing() {
+    run_seeds("capped_set_that_cannot_be_checked_counts_nothing_as_missing", 2, |rng| {
+        let events = history(1_501, 60, &[1]);
+        let behaviour =
+            Behaviour { set_events_max: 500, refuses_ids: true, ..Behaviour::default() };
+        let mut simulator = upload(behaviour, &events, rng);
+        events.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        assert_eq!(simulator.end(), End::Converged);
+        assert_eq!((simulator.counts().have, simulator.counts().sent), (0, 0));
+    });
+}
+
+#[test]
 fn events_that_need_a_login_cost_no_others() {
     run_seeds("events_that_need_a_login_cost_no_others", 10, |rng| {
         let events = history(90, 60, &[1]);

@@ -212,8 +212,14 @@ impl Comparing {
             _ => None,
         };
         let Some(checked) = checked else { return };
-        if matches!(checked, Checked::Contradicted(_)) {
-            comparison.unsent.clear();
+        let is_set_trusted = match checked {
+            Checked::Whole | Checked::Outdated { is_explained: true } => true,
+            // The sets of a busy relay may always be outdated, so only the first is doubted.
+            Checked::Outdated { is_explained: false } => comparison.task.rounds > 0,
+            Checked::Contradicted(_) | Checked::Unproven(_) => false,
+        };
+        if is_set_trusted {
+            comparison.send_unsent(work);
         }
         let Some(Comparison { task, differs, is_cut, .. }) = self.end_comparison(work) else {
             return;
@@ -281,17 +287,15 @@ impl Comparing {
         }
     }
 
-    /// Sends the events that were held back, and frees what both sides hold for the comparison.
+    /// Frees what both sides hold for the comparison. The next attempt finds unsent events again.
     fn end_comparison(&mut self, work: &mut Work<'_>) -> Option<Comparison> {
-        let mut comparison = self.comparison.take()?;
-        comparison.send_unsent(work);
+        let comparison = self.comparison.take()?;
         work.peer.close_session();
         work.peer.push_effect(Effect::EndReconcile);
         Some(comparison)
     }
 
     pub(super) fn cancel(&mut self, work: &mut Work<'_>) {
-        self.comparison.iter_mut().for_each(|comparison| comparison.unsent.clear());
         self.end_comparison(work);
     }
 
