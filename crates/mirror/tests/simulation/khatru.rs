@@ -182,15 +182,15 @@ fn interrupted_comparison_with_a_capped_set_counts_nothing_as_missing() {
 }
 
 #[test]
-fn capped_set_that_cannot_be_checked_counts_nothing_as_missing() {
-    run_seeds("capped_set_that_cannot_be_checked_counts_nothing_as_missing", 2, |rng| {
+fn relay_with_a_capped_set_that_rejects_ids_gets_each_event_once() {
+    run_seeds("relay_with_a_capped_set_that_rejects_ids_gets_each_event_once", 2, |rng| {
         let events = history(1_501, 60, &[1]);
         let behaviour =
             Behaviour { set_events_max: 500, refuses_ids: true, ..Behaviour::default() };
         let mut simulator = upload(behaviour, &events, rng);
         events.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
         assert_eq!(simulator.end(), End::Converged);
-        assert_eq!((simulator.counts().have, simulator.counts().sent), (0, 0));
+        assert_eq!(simulator.counts().sent, 1_501);
     });
 }
 
