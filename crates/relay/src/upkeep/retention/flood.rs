@@ -102,7 +102,7 @@ struct Row {
     latest: u64,
     /// Whether it can be part of a burst.
     is_suspect: bool,
-    /// Whether it reached an established store more than an hour after it claims to have been sent.
+    /// Whether it reached an established store more than an hour after `time` or `latest`.
     is_late: bool,
 }
 
@@ -258,14 +258,15 @@ fn on_logical_clock(sample: &[Sampled], bytes_max: u64) -> Vec<Row> {
             date
         } else if let Some(gap) = gap.as_mut().filter(|gap| gap.fits(latest, clock)) {
             gap.filled_bytes += event.bytes;
-            clock.min(latest)
+            // At their latest times, the gift wraps of two days would pile up at the end of the gap.
+            (date + grace / 2).clamp(gap.since, clock)
         } else if is_established {
             clock
         } else {
             clock.min(latest)
         };
-        let is_late =
-            is_established && !event.is_imported && event.arrival.0 - latest > HISTORY_S_MIN;
+        let delay_s = event.arrival.0 - latest.min(time);
+        let is_late = is_established && !event.is_imported && delay_s > HISTORY_S_MIN;
         let latest = latest.max(time);
         rows.push(Row { event: *event, time, latest, is_suspect: !event.is_imported, is_late });
     }

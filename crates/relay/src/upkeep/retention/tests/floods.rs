@@ -244,6 +244,20 @@ fn flood_after_a_silence_leaves_half_of_the_history() {
 }
 
 #[test]
+fn first_gift_wraps_of_a_flood_after_a_silence_do_not_make_its_keys_known() {
+    run_seeds("first_gift_wraps_of_a_flood_after_a_silence", 1, |rng| {
+        let mut store = Bounded::with_history(20, rng);
+        store.now += 2 * DAY;
+        let now = store.now;
+        let date = |number: u64| if number < 200 { now - 36 * HOUR } else { now };
+        store.add_by((0..3 * LIMIT).map(|number| (1_000 + number % 100, GIFT_WRAP, date(number))));
+        store.pass(|_, _| {});
+        let left = store.count_through(Seq(LIMIT));
+        assert!(left >= LIMIT / 2, "{left} are left");
+    });
+}
+
+#[test]
 fn backdated_flood_right_after_catching_up_leaves_half_of_the_history() {
     run_seeds("flood_after_catching_up", 2, |rng| {
         let mut store = Bounded::with_room_for(LIMIT);
