@@ -107,12 +107,16 @@ fn check(name: &str, flood: Flood) {
 }
 
 #[test]
-fn floods_of_an_upstream_cost_bounded_memory() {
+fn floods_of_notices_cost_bounded_memory() {
     let long = "x".repeat(15 << 20);
     let notice = text(&json!(["NOTICE", long]));
     check("huge notices", Flood { next: Box::new(move |_| notice.clone()), bytes: 300 << 20 });
     let notices = text(&json!(["NOTICE", "no\n"])).repeat(1000);
     check("many notices", Flood { next: Box::new(move |_| notices.clone()), bytes: 20 << 20 });
+}
+
+#[test]
+fn floods_of_frames_cost_bounded_memory() {
     let pings = [0x89, 1, b'x'].repeat(10_000);
     check("pings", Flood { next: Box::new(move |_| pings.clone()), bytes: 30 << 20 });
     let fragment = frame(0x00, &[b'x'; 1 << 16]);
@@ -122,6 +126,10 @@ fn floods_of_an_upstream_cost_bounded_memory() {
         false => frame(0x01, b"x"),
     };
     check("a message without end", Flood { next: Box::new(fragments), bytes: 16 << 20 });
+}
+
+#[test]
+fn floods_of_events_cost_bounded_memory() {
     for (name, is_asked) in [("forged events", true), ("events nobody asked for", false)] {
         let mut factory = Factory::unsigned(72);
         let mut at = 0;

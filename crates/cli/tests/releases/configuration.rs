@@ -1,6 +1,7 @@
 //! The configurations of the releases start today's relay.
 
 use std::net::TcpListener;
+use std::thread;
 
 use zeolite_testkit::CommandOutput;
 
@@ -27,9 +28,12 @@ fn printed_defaults_start_the_relay() {
 
 #[test]
 fn configurations_with_every_setting_start_the_relay() {
-    for release in releases() {
-        check_starts(&read(&release.join("full.toml")));
-    }
+    // Each start waits for the silent socket, so they run side by side.
+    thread::scope(|scope| {
+        for release in releases() {
+            scope.spawn(move || check_starts(&read(&release.join("full.toml"))));
+        }
+    });
 }
 
 #[test]
