@@ -6,7 +6,7 @@
 //!
 //! | lane | when | where | events |
 //! |---|---|---|---|
-//! | newest | each catch-up | from the end | 1 in 400 |
+//! | newest | each catch-up | from where the previous one ended | 1 in 400 |
 //! | recent | each audit | the last three days, in turns | 1 in 50 |
 //! | past | each audit | all, in turns | all in 30 days |
 //!

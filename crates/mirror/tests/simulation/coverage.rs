@@ -46,6 +46,23 @@ fn restart_downloads_under_one_percent() {
 }
 
 #[test]
+fn restart_finds_late_events_below_the_previous_read_however_many_newer_ones_exist() {
+    run_seeds("restart_finds_late_events_below_the_previous_read", 8, |rng| {
+        let settings = Settings { once: rng.random(), ..Settings::default() };
+        let earlier: Vec<Event> = (0..100).map(|at| note(WALL - DAY_S - 60 * at, 0)).collect();
+        let late = (1..=rng.random_range(1..30)).map(|at| note(WALL - at, 1));
+        let newer = (0..rng.random_range(0..50)).map(|at| note(WALL + 1_000 + at, 2));
+        let added: Vec<Event> = late.chain(newer).collect();
+        let mut simulator = mirror(settings.clone(), paged(), &earlier, rng);
+        simulator.run(HOUR / 10);
+        simulator.restart(settings, HOUR / 2);
+        added.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        simulator.run(simulator.now() + HOUR / 10);
+        assert_eq!(simulator.stored(), earlier.len() + added.len());
+    });
+}
+
+#[test]
 fn audit_finds_back_dated_events_in_each_second_that_is_too_large_to_compare() {
     let negentropy = Negentropy::Supported { cap: 2, states_cap: true, frame_bytes_max: 0 };
     let seconds = [WALL - 90 * DAY_S, WALL - 60 * DAY_S, WALL - 30 * DAY_S];

@@ -40,8 +40,9 @@ pub(super) struct Reading {
     effort: Effort,
     /// The time of day at the beginning. Pages do not cover what is created later.
     began_at: Timestamp,
-    /// Pieces that had covered spans at the beginning.
-    known: HashSet<PieceKey>,
+    /// The newest lane's span and budget for each piece that had covered spans at the beginning. They are
+    /// chosen then, because the events that are read afterwards would use up the budget.
+    newest: HashMap<PieceKey, (Span, usize)>,
     /// The skims under way: the whole span, the part that is read, and the budget.
     skims: HashMap<PieceKey, (Span, Span, usize)>,
     /// What skims have left.
@@ -63,9 +64,11 @@ impl Reading {
         effort: Effort,
         work: &Work<'_>,
     ) -> Self {
-        let keys = windows.iter().map(|window| window.piece.key);
+        let newest = one_per_piece(&windows).into_iter().filter_map(|window| {
+            Some((window.piece.key, next_skim(&window, Lane::Newest, effort, 0, work)?))
+        });
         Self {
-            known: keys.filter(|key| !is_dry_run && work.coverage.has(*key)).collect(),
+            newest: newest.filter(|_| !is_dry_run).collect(),
             windows,
             pass: Pass::Start,
             is_dry_run,
@@ -143,11 +146,11 @@ impl Reading {
         let elapsed_s = self.audit_s.unwrap_or(0);
         for window in one_per_piece(&self.windows) {
             let key = window.piece.key;
-            let next = work.coverage.next_skim(&window, lane, self.began_at, elapsed_s);
-            if let Some((mut span, budget)) = next.filter(|_| self.known.contains(&key)) {
-                if self.effort == Effort::Brief {
-                    span = work.coverage.after_newest(&window, span);
-                }
+            let next = self.newest.get(&key).and_then(|newest| match lane {
+                Lane::Newest => Some(*newest),
+                Lane::Recent | Lane::Past => next_skim(&window, lane, self.effort, elapsed_s, work),
+            });
+            if let Some((span, budget)) = next {
                 // Also if it seems to reach the oldest event: a page of hidden events looks the same.
                 if self.effort == Effort::Brief || !window.is_deletions() {
                     work.evidence.add(Observation::Skimmed);
@@ -282,6 +285,19 @@ impl Reading {
             Err(error) => work.evidence.add(Observation::LocalFailed(error.into_text())),
         }
     }
+}
+
+/// The span that a lane reads next, and its budget.
+fn next_skim(
+    window: &Window,
+    lane: Lane,
+    effort: Effort,
+    elapsed_s: u64,
+    work: &Work<'_>,
+) -> Option<(Span, usize)> {
+    let (span, budget) = work.coverage.next_skim(window, lane, work.peer.wall(), elapsed_s)?;
+    let is_brief = effort == Effort::Brief;
+    Some((if is_brief { work.coverage.after_newest(window, span) } else { span }, budget))
 }
 
 /// A piece has one place at which its skim goes on. So the windows that NIP-77 has left of it are skimmed as one.
