@@ -2,9 +2,11 @@
 
 use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Direction, End, Mode, Settings};
-use zeolite_proto::Filter;
-use zeolite_testkit::{TestRng, run_seeds};
+use zeolite_proto::{Event, Filter};
+use zeolite_testkit::{Factory, TestRng, run_seeds};
 
+use crate::simulator::WALL;
+use crate::store::parse;
 use crate::support::{history, mirror, once};
 use crate::upstream::Profile;
 use crate::upstream_behaviour::Behaviour;
@@ -65,5 +67,21 @@ fn upload_sends_exactly_what_the_relay_lacks() {
         let (_, lacking) = simulator.unexplained(&Filter::default());
         assert_eq!((simulator.end(), simulator.counts().sent), (End::Converged, lacking as u64));
         assert_eq!(simulator.unexplained(&Filter::default()).1, 0);
+    });
+}
+
+#[test]
+fn greeting_before_an_empty_page_of_deletions_does_not_shorten_the_lists() {
+    run_seeds("greeting_before_an_empty_page_of_deletions_does_not_shorten_the_lists", 2, |rng| {
+        let mut factory = Factory::unsigned(33);
+        let events: Vec<Event> =
+            (0..24).map(|author| parse(&factory.draft(author).at(WALL - 500).build())).collect();
+        let kinds = [1, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 20];
+        let filter = Filter::new().kinds(kinds).authors(events.iter().map(Event::pubkey));
+        let behaviour =
+            Behaviour { greets: true, kinds_max: 10, ..Behaviour::without_negentropy() };
+        let mut simulator = mirror(Settings { filter, ..once() }, behaviour, &events, rng);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 24));
+        assert!(simulator.upstream.asked.len() < 100, "{}", simulator.upstream.asked.len());
     });
 }

@@ -55,8 +55,11 @@ impl CatchUp {
             // The pages that follow will show.
             return false;
         }
+        // Many filters have no deletions, and a greeting before an empty page looks like a refusal.
+        let may_be_empty = window.is_deletions() && refused.kind == Refusal::Unclear;
         // Smaller pieces would have to be read from the beginning.
         let is_worth_trials = is_page
+            && !may_be_empty
             && !work.coverage.has(window.piece.key)
             && window.piece.role != Role::Private
             && !self.is_of_some_kinds(window, refused);
