@@ -159,6 +159,9 @@ impl SetCheck {
 
     /// Learns from an answer to another question of the session.
     pub(super) fn observe(&mut self, answer: &[u8]) {
+        if let Ok(ranges) = Ranges::new(answer) {
+            self.sampler.note_ranges(ranges);
+        }
         // The set that was compared must count, since a fault that has emptied it may be over later.
         if self.bottom.is_none() && lists_nothing(answer) {
             self.witnesses.note_whole_set(&[]);
@@ -356,7 +359,12 @@ impl SetCheck {
             (Awaited::Sample(sample), Ok(events), _) if events.is_empty() => {
                 self.sampler.note_empty(sample, &self.window);
             }
-            (Awaited::Sample(_), Ok(events), _) => self.witnesses.add(&events, self.window.span),
+            (Awaited::Sample(sample), Ok(events), _) => {
+                self.witnesses.add(&events, self.window.span);
+                if sample == Sample::Whole {
+                    self.sampler.note_page(&events, &self.window);
+                }
+            }
             (Awaited::Sample(Sample::Private), Err(_), _) => {}
             (Awaited::Probe, Err(refused), Stage::Anchor { .. } | Stage::Confirm)
                 if refused.may_be_about_kinds() && !self.refuses_bare_ids =>

@@ -1,4 +1,4 @@
-//! A collector checks a relay with small samples. Hidden events that fill one must not end the check.
+//! Relays are checked with small samples. Hidden events or a low limit must not end the check.
 
 use std::time::Duration;
 
@@ -142,4 +142,14 @@ fn cut_list_is_noticed_although_the_last_values_of_the_first_piece_show_nothing(
     let mut rng = rng();
     let mut simulator = visit(Settings { filter, ..once() }, behaviour, &events, &mut rng);
     assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 151));
+}
+
+#[test]
+fn sample_that_the_relay_cuts_short_is_continued() {
+    let events = history(150, 60, &[1]);
+    let behaviour =
+        Behaviour { results_max: 20, unlisted: [events[22].id()].into(), ..Behaviour::default() };
+    let mut rng = rng();
+    let mut simulator = mirror(once(), behaviour, &events, &mut rng);
+    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 150));
 }

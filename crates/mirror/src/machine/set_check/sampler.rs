@@ -1,7 +1,8 @@
 //! The samples of a set check: the newest events of its window, by `REQ`.
 
 use zeolite_client::Refused;
-use zeolite_proto::Filter;
+use zeolite_proto::{Event, Filter};
+use zeolite_reconcile::{Body, Ranges};
 
 use crate::machine::peer::Peer;
 use crate::machine::scope::private_part;
@@ -33,6 +34,9 @@ pub(super) struct Sampler {
     events: u64,
     /// The limit of a brief check's samples, once it has a reason to take wider ones.
     wide_events: Option<u64>,
+    /// How many events the set is known to list at least.
+    listed: u64,
+    is_continued: bool,
     /// The relay's refusal of the whole sample.
     pub refusal: Option<Refused>,
 }
@@ -49,7 +53,7 @@ impl Sampler {
             waiting.extend(private.map(|private| (private, Sample::Private)));
             waiting.push((filter, Sample::Whole));
         }
-        Self { waiting, events, wide_events: None, refusal: None }
+        Self { waiting, events, wide_events: None, listed: 0, is_continued: false, refusal: None }
     }
 
     pub(super) fn is_brief(&self) -> bool {
@@ -66,6 +70,27 @@ impl Sampler {
         let (filter, sample) = self.waiting.pop()?;
         peer.probe(Filter { limit: self.wide_events.or(filter.limit), ..filter });
         Some(sample)
+    }
+
+    /// Learns the size of the set from an answer of the session.
+    pub(super) fn note_ranges(&mut self, ranges: Ranges<'_>) {
+        let sizes = ranges.map(|range| match range.body {
+            Body::Skip => 0,
+            Body::Ids(ids) => ids.len() as u64,
+            Body::Fingerprint(_) => SAMPLE_EVENTS_WIDE,
+        });
+        self.listed = self.listed.max(sizes.sum());
+    }
+
+    /// Continues a full sample by one page if the relay's own limit, or hidden events, have made it small.
+    pub(super) fn note_page(&mut self, events: &[Event], window: &Window) {
+        let is_small = (events.len() as u64) < self.listed.min(SAMPLE_EVENTS_WIDE);
+        if is_small && self.events >= SAMPLE_EVENTS_WIDE && !self.is_continued {
+            self.is_continued = true;
+            let until = events.iter().map(Event::created_at).min();
+            let older = Filter { until, ..window.filter() };
+            self.waiting.push((older.limit(self.events), Sample::Whole));
+        }
     }
 
     pub(super) fn note_empty_set(&mut self) {
