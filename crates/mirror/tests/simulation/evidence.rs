@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use zeolite_mirror::{Cause, Direction, End, Mode, Settings};
 use zeolite_proto::Filter;
-use zeolite_testkit::TestRng;
+use zeolite_testkit::{TestRng, run_seeds};
 
 use crate::simulator::{Simulator, WALL};
 use crate::support::{HOUR, crowd, history, ids, mirror, note, once};
@@ -447,6 +447,26 @@ fn relay_that_loses_events_is_not_taken_for_one_that_leaves_out_bounds() {
         assert!(!simulator.end().is_success(), "{seed}: {} of 80 events", simulator.stored());
         assert!(simulator.finding(Cause::Unsteady).is_some());
     }
+}
+
+/// A long list of authors is read in pieces, and no piece has enough pages to disagree three times.
+#[test]
+fn relay_that_loses_events_is_noticed_in_short_pieces() {
+    let (events, filter) = crowd(120);
+    let events: Vec<_> = events.into_iter().step_by(5).collect();
+    let behaviour =
+        Behaviour { loses_events: 3, authors_max: 30, ..Behaviour::without_negentropy() };
+    let (mut runs, mut false_successes) = (0, 0);
+    run_seeds("relay_that_loses_events_is_noticed_in_short_pieces", 400, |rng| {
+        let settings = Settings { filter: filter.clone(), ..once() };
+        let mut simulator = mirror(settings, behaviour.clone(), &events, rng);
+        runs += 1;
+        if simulator.end().is_success() && simulator.stored() < events.len() {
+            false_successes += 1;
+        }
+    });
+    // In about one run in 200, no two pages happen to disagree.
+    assert!(false_successes <= 2 + runs / 25, "{false_successes} of {runs}");
 }
 
 #[test]

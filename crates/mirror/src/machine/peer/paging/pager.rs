@@ -11,6 +11,8 @@
 //! span is read when a page reaches below it, when the relay says so (NIP-67), or when all ways of asking
 //! for older events bring none.
 
+mod bottom;
+
 use std::collections::HashSet;
 
 use zeolite_client::{Bounds, Knowledge};
@@ -18,7 +20,7 @@ use zeolite_proto::{EoseHint, Event, Filter, Timestamp};
 
 use super::ladder::{Climb, Ladder};
 use super::page::{Flaw, Page, Report, Sizes};
-use super::search::{Search, Shown, narrower};
+use super::search::{Shown, narrower};
 use super::steadiness::Steadiness;
 use crate::machine::span::Span;
 use crate::machine::window::{Item, Window};
@@ -318,9 +320,14 @@ impl Pager {
             } else {
                 self.give_up(Flaw::IgnoresUntil, out);
             }
-        } else {
+        } else if !self.repeats_overlap() {
             self.take_repetition(page, sizes, known, out);
         }
+    }
+
+    /// Whether the last page is asked for again. A short span has too few pages to settle a doubt otherwise.
+    fn repeats_overlap(&self) -> bool {
+        matches!(self.step, Step::Page) && !self.known.is_empty() && self.steadiness.is_unsettled()
     }
 
     /// Compares the beginning of a page with the end of the one before. If they disagree, that one is
@@ -480,97 +487,9 @@ impl Pager {
         self.go_below(Step::Page, out);
     }
 
-    /// Goes on with the second before that of the cursor.
-    fn go_below(&mut self, step: Step, out: &mut Vec<Report>) {
-        let needs_evidence = matches!(step, Step::Below { edge: 1.. }) && self.cursor > 0;
-        if self.cursor > self.since() {
-            self.resume_at(self.cursor - 1);
-        } else if needs_evidence {
-            self.until = self.cursor - 1;
-        } else {
-            return self.finish(out);
-        }
-        self.step = step;
-    }
-
-    fn take_below(
-        &mut self,
-        page: &Page,
-        edge: usize,
-        (sizes, wall): (Sizes, Timestamp),
-        known: &mut Knowledge,
-        out: &mut Vec<Report>,
-    ) {
-        let has_older = page.extent(page.span).is_some();
-        if edge > 0 && (has_older || known.is_cap(edge)) {
-            // The page of that second has not reached these events, so it was cut.
-            out.push(Report::Unread(Span::second(self.until + 1), Flaw::Dense));
-        }
-        if self.until < self.since() {
-            return self.finish(out);
-        }
-        if has_older || page.ignores_until() {
-            self.step = Step::Page;
-            return self.take_page(page, sizes, known, out);
-        }
-        let search = self.search(known, wall);
-        let rest = Span::new(self.since(), self.cursor.min(wall.0));
-        let rest = rest.filter(|_| page.hint != EoseHint::Finish);
-        match rest.and_then(|rest| Ladder::new(rest, search.depths())) {
-            Some(ladder) => self.step = Step::Ladder(ladder),
-            None => self.take_climb(Climb::Bottom, known, out),
-        }
-    }
-
-    fn search(&self, known: &Knowledge, wall: Timestamp) -> Search {
-        if known.habits().hides_events {
-            Search::Full
-        } else if self.options.is_thorough {
-            Search::of(&self.window, &self.shown, wall)
-        } else {
-            Search::None
-        }
-    }
-
-    /// Whether the narrower filter follows an empty first page at once. [`Step::Below`] would repeat that page.
-    fn is_glance(&self, known: &Knowledge) -> bool {
-        let is_whole = self.is_blank() && self.window.span == Span::ALL;
-        is_whole && self.options.is_thorough && self.search(known, Timestamp(0)) == Search::None
-    }
-
-    fn take_climb(&mut self, climb: Climb, known: &mut Knowledge, out: &mut Vec<Report>) {
-        match climb {
-            Climb::Next => {}
-            Climb::Bottom if self.is_blank() && self.options.is_thorough => {
-                out.push(Report::Doubt);
-                self.step = Step::Narrow;
-            }
-            Climb::Bottom => self.finish(out),
-            Climb::Found { newest, unsearched } => {
-                known.habits_mut().hides_events = true;
-                out.extend(unsearched.map(|span| Report::Unread(span, Flaw::Hidden)));
-                if newest < self.since() {
-                    return self.finish(out);
-                }
-                self.limit = None;
-                self.resume_at(newest);
-            }
-        }
-    }
-
     /// Whether the relay has never shown an event of this piece.
     fn is_blank(&self) -> bool {
         self.options.past == Past::Unread && self.advances.count == 0
-    }
-
-    fn take_narrow(&mut self, has_events: bool, out: &mut Vec<Report>) {
-        if !has_events {
-            self.finish(out);
-        } else if std::mem::replace(&mut self.shown.has_narrow_events, true) {
-            self.give_up(Flaw::OnlyNarrow, out);
-        } else {
-            self.resume_at(self.reported);
-        }
     }
 
     fn resume_at(&mut self, until: u64) {

@@ -34,6 +34,11 @@ impl Steadiness {
         self.doubts >= DOUBTS_MAX
     }
 
+    /// Whether further pages have yet to show if a disagreement was a passing fault.
+    pub(super) fn is_unsettled(&self) -> bool {
+        self.is_doubted() && !self.is_unsteady()
+    }
+
     pub(super) fn note_agreement(&mut self) {
         self.agreements += 1;
         if self.agreements.is_multiple_of(AGREEMENTS_PER_DOUBT) {
