@@ -5,10 +5,10 @@ use zeolite_proto::PubKey;
 use zeolite_testkit::{eventually, id_of, ids_of, now};
 
 use super::guide::Guide;
-use crate::people::{ALICE, BOB, People, STRANGER};
+use crate::collector::people::{ALICE, BOB, People, STRANGER};
+use crate::collector::upstream::{Upstream, dead_server};
 use crate::support::ids_at;
 use crate::tcp_server::TcpServer;
-use crate::upstream::{Upstream, dead_server};
 
 /// Alice, who has answered a stranger, and her follows, two of whom have only a dead relay.
 struct Network {

@@ -1,8 +1,13 @@
 //! The mirror over real sockets: between relays of ours, with independent peers, over TLS, against
-//! upstreams that refuse, and through crashes.
+//! upstreams that refuse, through crashes, and as a collector.
 
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
+// The guides need the collector's relays and people, and a program of their own would take long to link.
+#[path = "../guides/mod.rs"]
+mod guides;
+
+mod collector;
 mod collector_relay;
 mod compression;
 mod cpu_features;

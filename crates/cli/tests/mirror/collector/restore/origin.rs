@@ -4,10 +4,10 @@ use serde_json::json;
 use zeolite_testkit::{Ids, id_of, ids_of, now};
 
 use super::{LOGIN, assert_not_shown, club, collector_with_key, import};
-use crate::collector::Collector;
-use crate::people::{ALICE, People};
+use crate::collector::people::{ALICE, People};
+use crate::collector::runs::Collector;
+use crate::collector::upstream::{Fault, Upstream};
 use crate::support::finding;
-use crate::upstream::{Fault, Upstream};
 
 #[test]
 fn note_of_a_members_only_relay_is_counted_and_needs_the_flag() {

@@ -3,11 +3,11 @@
 use serde_json::{Value, json};
 use zeolite_testkit::{eventually, ids_of};
 
-use crate::collector::{Collector, entry, from};
+use crate::collector::people::{ALICE, BOB, People, STRANGER};
+use crate::collector::runs::{Collector, entry, from};
+use crate::collector::upstream::{Fault, Upstream, bad_gateway, dead_server};
 use crate::fake_relay::{Behaviour, FakeRelay};
-use crate::people::{ALICE, BOB, People, STRANGER};
 use crate::support::finding;
-use crate::upstream::{Fault, Upstream, bad_gateway, dead_server};
 
 /// A relay that takes a payment before it lets anybody read.
 fn paid_relay() -> FakeRelay {

@@ -4,10 +4,10 @@ use serde_json::json;
 use zeolite_testkit::{Ids, eventually, id_of, ids_of};
 
 use super::{assert_not_shown, club};
-use crate::collector::Collector;
-use crate::people::{ALICE, BOB, People};
+use crate::collector::people::{ALICE, BOB, People};
+use crate::collector::runs::Collector;
+use crate::collector::upstream::{Fault, Upstream, dead_server};
 use crate::support::finding;
-use crate::upstream::{Fault, Upstream, dead_server};
 
 #[test]
 fn nothing_is_sent_while_the_relay_with_the_deletion_is_down() {

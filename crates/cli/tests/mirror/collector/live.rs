@@ -2,9 +2,9 @@
 
 use zeolite_testkit::{eventually, ids_of, now};
 
-use crate::collector::Collector;
-use crate::people::{ALICE, BOB, People};
-use crate::upstream::Upstream;
+use crate::collector::people::{ALICE, BOB, People};
+use crate::collector::runs::Collector;
+use crate::collector::upstream::Upstream;
 
 #[test]
 fn author_is_followed_live_on_two_relays_and_read_on_all() {

@@ -9,10 +9,10 @@ mod unread;
 use serde_json::{Value, json};
 use zeolite_testkit::{Ids, id_of, ids_of};
 
-use crate::collector::{Collector, entry};
-use crate::people::{ALICE, BOB, People};
+use crate::collector::people::{ALICE, BOB, People};
+use crate::collector::runs::{Collector, entry};
+use crate::collector::upstream::Upstream;
 use crate::support::Relay;
-use crate::upstream::Upstream;
 
 /// NIP-19's example of a secret key, and its public key.
 const NSEC: &str = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";

@@ -2,10 +2,10 @@
 
 use serde_json::json;
 
-use crate::collector::{Collector, entry};
-use crate::people::{ALICE, People};
+use crate::collector::people::{ALICE, People};
+use crate::collector::runs::{Collector, entry};
+use crate::collector::upstream::{Fault, Upstream, Verdict};
 use crate::support::finding;
-use crate::upstream::{Fault, Upstream, Verdict};
 
 const CONFIGS: [&str; 2] = ["", "[negentropy]\nenabled = false"];
 const BLOCKED: &str = "blocked: .. is not paid for";

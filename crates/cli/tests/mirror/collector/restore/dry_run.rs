@@ -4,9 +4,9 @@ use serde_json::json;
 use zeolite_testkit::{Ids, id_of, ids_of};
 
 use super::{assert_not_shown, import};
-use crate::collector::{Collector, entry};
-use crate::people::{ALICE, People};
-use crate::upstream::Upstream;
+use crate::collector::people::{ALICE, People};
+use crate::collector::runs::{Collector, entry};
+use crate::collector::upstream::Upstream;
 
 #[test]
 fn dry_run_lists_what_the_real_run_sends_and_changes_nothing() {

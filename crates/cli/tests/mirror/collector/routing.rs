@@ -3,9 +3,9 @@
 use serde_json::json;
 use zeolite_testkit::{id_of, ids_of};
 
-use crate::collector::{Collector, entry};
-use crate::people::{ALICE, BOB, People, STRANGER};
-use crate::upstream::Upstream;
+use crate::collector::people::{ALICE, BOB, People, STRANGER};
+use crate::collector::runs::{Collector, entry};
+use crate::collector::upstream::Upstream;
 
 /// Each relay holds an event of each sort, and is asked only for the sorts that the lists give it.
 #[test]

@@ -3,10 +3,10 @@
 use serde_json::{Value, json};
 use zeolite_testkit::{Ids, id_of, ids_of};
 
-use crate::collector::{Collector, entry};
-use crate::people::{ALICE, BOB, People};
+use crate::collector::people::{ALICE, BOB, People};
+use crate::collector::runs::{Collector, entry};
+use crate::collector::upstream::Upstream;
 use crate::support::finding;
-use crate::upstream::Upstream;
 
 fn archived(collector: &Collector) -> Ids {
     ids_of(&collector.relay("export --db db --archived").json_lines())

@@ -3,9 +3,9 @@
 use serde_json::json;
 use zeolite_testkit::{id_of, now};
 
-use crate::collector::Collector;
-use crate::people::{ALICE, BOB, People, STRANGER};
-use crate::upstream::Upstream;
+use crate::collector::people::{ALICE, BOB, People, STRANGER};
+use crate::collector::runs::Collector;
+use crate::collector::upstream::Upstream;
 
 #[test]
 fn context_is_one_step_deep_and_comes_from_hints_and_from_the_authors_relays() {

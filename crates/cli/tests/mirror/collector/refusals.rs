@@ -3,10 +3,10 @@
 use serde_json::Value;
 use zeolite_testkit::{id_of, now};
 
-use crate::collector::{Collector, entry};
-use crate::people::{ALICE, BOB, People};
+use crate::collector::people::{ALICE, BOB, People};
+use crate::collector::runs::{Collector, entry};
+use crate::collector::upstream::{Fault, Upstream};
 use crate::support::finding;
-use crate::upstream::{Fault, Upstream};
 
 const NOTES: &str = r#"--filter {"kinds":[1]}"#;
 

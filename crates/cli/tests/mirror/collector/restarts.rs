@@ -7,9 +7,9 @@ use std::time::Duration;
 use rand::RngExt;
 use zeolite_testkit::{BASE, eventually, ids_of, run_seeds};
 
-use crate::collector::{Collector, entry};
-use crate::people::{ALICE, BOB, People};
-use crate::upstream::{Upstream, dead_server};
+use crate::collector::people::{ALICE, BOB, People};
+use crate::collector::runs::{Collector, entry};
+use crate::collector::upstream::{Upstream, dead_server};
 
 #[test]
 fn dead_relay_of_a_follow_is_left_alone_by_the_next_run_unless_it_is_full() {

@@ -3,9 +3,9 @@
 use zeolite_testkit::{TestDir, eventually, ids_of};
 
 use super::{assert_not_shown, import, members_only};
-use crate::collector::Collector;
-use crate::people::{ALICE, People};
-use crate::upstream::Upstream;
+use crate::collector::people::{ALICE, People};
+use crate::collector::runs::Collector;
+use crate::collector::upstream::Upstream;
 
 const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
 

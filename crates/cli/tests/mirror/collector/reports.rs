@@ -2,10 +2,10 @@
 
 use serde_json::json;
 
-use crate::collector::{Collector, entry, from};
+use crate::collector::people::{ALICE, People};
+use crate::collector::runs::{Collector, entry, from};
+use crate::collector::upstream::{Fault, Upstream, dead_server};
 use crate::fake_relay::{Behaviour, FakeRelay};
-use crate::people::{ALICE, People};
-use crate::upstream::{Fault, Upstream, dead_server};
 
 #[test]
 fn run_ends_with_what_was_found_where_and_lists_the_dead() {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use crate::collector::{Collector, entry};
+use crate::collector::people::{ALICE, BOB, People};
+use crate::collector::runs::{Collector, entry};
+use crate::collector::upstream::{Fault, Upstream};
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::login_policy::LoginPolicy;
-use crate::people::{ALICE, BOB, People};
 use crate::support::finding;
 use crate::tcp_server::{Head, TcpServer, answer};
-use crate::upstream::{Fault, Upstream};
 
 #[test]
 fn listed_loopback_relay_sees_no_connection_without_allow_private() {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use zeolite_testkit::{eventually, ids_of};
 
-use crate::collector::{Collector, entry, from};
+use crate::collector::runs::{Collector, entry, from};
+use crate::collector::upstream::{Fault, Upstream};
 use crate::support::{BASE, notes};
-use crate::upstream::{Fault, Upstream};
 
 #[test]
 fn event_that_many_upstreams_hold_is_downloaded_once() {

@@ -3,9 +3,9 @@
 use serde_json::json;
 use zeolite_testkit::{BASE, RelayProcess, eventually, ids_of, notes, now};
 
-use crate::collector::{Collector, entry};
-use crate::people::{ALICE, People};
-use crate::upstream::{Upstream, dead_server};
+use crate::collector::people::{ALICE, People};
+use crate::collector::runs::{Collector, entry};
+use crate::collector::upstream::{Upstream, dead_server};
 
 fn table(name: &str, url: &str, more: &str) -> String {
     format!("[[mirror]]\nname = '{name}'\nurl = '{url}'\n{more}\n")
