@@ -148,7 +148,9 @@ const COMPLAINT_WORDS: &str = "\
 fn has(text: &str, words: &str) -> bool {
     // "blocked" is no sign of a locked database.
     let starts_word = |at: usize| !text[..at].ends_with(|c: char| c.is_ascii_alphabetic());
-    words.split(", ").any(|word| text.match_indices(word).any(|(at, _)| starts_word(at)))
+    // `contains` is much faster than `match_indices`, and rules out nearly every word.
+    let mut present = words.split(',').map(str::trim_start).filter(|word| text.contains(word));
+    present.any(|word| text.match_indices(word).any(|(at, _)| starts_word(at)))
 }
 
 /// The word that begins a text (NIP-01, NIP-42), or "other", so that no relay can add entries to the
@@ -156,7 +158,8 @@ fn has(text: &str, words: &str) -> bool {
 pub fn prefix(text: &str) -> &'static str {
     let text = text.strip_prefix("ERROR: ").unwrap_or(text);
     let first = text.split(':').next().unwrap_or_default().trim();
-    PREFIXES.split(", ").find(|word| word.eq_ignore_ascii_case(first)).unwrap_or("other")
+    let mut prefixes = PREFIXES.split(',').map(str::trim_start);
+    prefixes.find(|word| word.eq_ignore_ascii_case(first)).unwrap_or("other")
 }
 
 impl Refusal {
