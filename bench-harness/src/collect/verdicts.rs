@@ -2,6 +2,8 @@
 //! strict about filters.
 
 use std::collections::BTreeSet;
+use std::panic::resume_unwind;
+use std::thread;
 
 use anyhow::Context;
 use serde_json::Value;
@@ -161,10 +163,18 @@ impl Stage {
             (lost, INDEXER, false),
         ];
         let mut right = runs.iter().filter(|run| run.is_success).count();
-        for (person, named, is_success) in cases {
+        let is_right = |(person, named, is_success)| -> anyhow::Result<bool> {
             let collector = Collector::of(rig, world, person)?.with_flag("--inboxes", "none");
             let run = collector.with_flag("--from", world.url(named)).run_once()?;
-            right += usize::from(run.is_success == is_success);
+            Ok(run.is_success == is_success)
+        };
+        // These runs are not timed, and mostly wait for dead relays.
+        let verdicts = thread::scope(|scope| {
+            let threads = cases.map(|case| scope.spawn(move || is_right(case)));
+            threads.map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        });
+        for verdict in verdicts {
+            right += usize::from(verdict?);
         }
         let all = runs.len() + cases.len();
         let failing = cases.iter().filter(|(.., is_success)| !is_success).count();
