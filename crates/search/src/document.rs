@@ -30,7 +30,12 @@ pub struct SearchKinds {
 impl SearchKinds {
     /// Leaves out private kinds.
     pub fn new(kinds: impl IntoIterator<Item = Kind>, private: Arc<PrivateKinds>) -> Self {
-        let public = kinds.into_iter().filter(|kind| !private.cover(*kind));
+        Self::of_list(&mut kinds.into_iter(), private)
+    }
+
+    /// Not generic, so that it is compiled once, and optimised in debug builds too.
+    fn of_list(kinds: &mut dyn Iterator<Item = Kind>, private: Arc<PrivateKinds>) -> Self {
+        let public = kinds.filter(|kind| !private.cover(*kind));
         let mut kinds: Vec<_> = public.map(|kind| kind.0).collect();
         kinds.sort_unstable();
         kinds.dedup();

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use hyper::header::HeaderName;
 use zeolite_policy::{KindRule, Network, RetentionRule, Rules};
@@ -327,12 +328,12 @@ fn network() -> Form<Network> {
 }
 
 fn searched_kinds() -> Form<BTreeSet<Kind>> {
+    static PUBLIC: LazyLock<BTreeSet<Kind>> =
+        LazyLock::new(|| default_kinds().into_iter().map(Kind).collect());
     let list: Form<BTreeSet<Kind>> = list(kind());
     let accepts = format!("{}, or \"public\"", list.accepts);
     let read = Box::new(move |value: &_| match text(value).as_deref() {
-        Some(word) if word.eq_ignore_ascii_case("public") => {
-            Ok(default_kinds().into_iter().map(Kind).collect())
-        }
+        Some(word) if word.eq_ignore_ascii_case("public") => Ok(PUBLIC.clone()),
         _ => (list.read)(value),
     });
     Form { accepts, is_required: false, read }
