@@ -21,6 +21,9 @@ use crate::sums::Sums;
 use crate::sums::change::Change;
 use crate::tables::keys::IndexKey;
 
+/// Shared by all heads between two commits, and so by the snapshots that were taken in that time.
+pub(crate) type Epoch = Arc<()>;
+
 /// Everything that is admitted and not yet in LMDB's indexes, as of one moment.
 #[derive(Clone, Default)]
 pub(crate) struct Head {
@@ -41,6 +44,7 @@ pub(crate) struct Head {
     /// Where the search for expired events begins; `None` is the first key. The events of lower keys are
     /// removed, or a request to vanish hides them. A new event with a lower key moves it back.
     pub(crate) expiry_cursor: Option<IndexKey>,
+    pub(crate) epoch: Epoch,
 }
 
 /// The state after failed commits were rolled back.

@@ -104,6 +104,13 @@ pub(crate) const DELETION_TARGET_COST: usize = 3;
 /// kinds of removals in a call.
 pub(crate) const FREE_PAGES_PER_REMOVAL_COST: usize = 4;
 
+/// Commits wait for a slow reader once the free disk space is less than this many times the reserve.
+pub(crate) const SLOW_READER_RESERVES: usize = 2;
+
+/// The longest such wait, and how often it checks whether the reader has finished.
+pub(crate) const SLOW_READER_WAIT_MAX: Duration = Duration::from_secs(5);
+pub(crate) const SLOW_READER_POLL: Duration = Duration::from_millis(1);
+
 /// Keys that one commit takes out of the archive: a microsecond each.
 pub(crate) const ARCHIVE_WIPE_KEYS: usize = 4_096;
 

@@ -12,6 +12,7 @@ mod merge;
 mod pace;
 mod purge;
 pub(crate) mod reindex;
+mod slow_readers;
 mod sweep;
 mod tombstone_filter;
 mod tombstone_gc;

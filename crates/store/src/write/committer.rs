@@ -9,6 +9,7 @@ use zeolite_proto::Seq;
 use super::free_space::{FreeSpace, entries_max};
 use super::merge::{HeadSize, Merge, is_due};
 use super::purge::Purger;
+use super::slow_readers::SlowReaders;
 use super::sweep::Sweeper;
 use super::tombstone_gc::DEAD_PINS;
 use crate::archive;
@@ -50,6 +51,7 @@ pub struct Committer {
     merges: Vec<Merge>,
     purger: Purger,
     sweeper: Sweeper,
+    slow_readers: SlowReaders,
     /// The size of the head at the last slice.
     head: HeadSize,
     /// See [`Committer::has_more_to_do`].
@@ -105,6 +107,7 @@ impl Committer {
             merges: Vec::new(),
             purger: Purger::new(now),
             sweeper: Sweeper::new(removed, now),
+            slow_readers: SlowReaders::default(),
             head: HeadSize::default(),
             has_more_to_do: true,
             _lock: lock,
@@ -194,6 +197,7 @@ impl Committer {
         now: Instant,
     ) -> Result<bool, CommitError> {
         let inner = Arc::clone(&self.inner);
+        self.slow_readers.wait(&inner);
         let mut txn = inner.env.write_txn()?;
         let mut done = Done {
             is_worth_a_commit: false,
@@ -419,6 +423,7 @@ impl Committer {
         let drained = self.drain.take_if(|drain| drain.is_done()).map(|drain| drain.drained());
         let committed = batches.last().map(|batch| batch.number);
         self.inner.head.update(|head| {
+            self.slow_readers.begin_epoch(&mut head.epoch);
             if let Some(number) = committed {
                 head.uncommitted.retain(|batch| batch.number > number);
             }

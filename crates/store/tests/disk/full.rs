@@ -1,5 +1,9 @@
 //! The disk has no room left.
 
+use std::sync::{Barrier, mpsc};
+use std::thread;
+use std::time::Duration;
+
 use rand::SeedableRng;
 use zeolite_proto::{Outcome, Timestamp};
 use zeolite_store::{CommitError, Options, WriteError};
@@ -107,5 +111,37 @@ fn a_full_disk_takes_deletions() {
     assert_eq!(test.store().refuses_because(), None, "an idle commit looks for room");
     assert_eq!(test.admit(&[factory.note(0, 1, "x")], NOW.0), [Outcome::Stored]);
     test.commit_all();
+    test.assert_clean();
+}
+
+/// A busy machine suspends a background thread in the middle of a read, while a profile is replaced again and again.
+#[test]
+fn a_slow_reader_does_not_let_the_file_take_the_whole_disk() {
+    const DISK_BYTES: usize = 8 << 20;
+    let mut factory = Factory::unsigned(1);
+    Disk { capacity: Some(DISK_BYTES), ..Disk::default() }.begin();
+    let mut test = TestStore::new(Options::default());
+    let store = test.store().clone();
+    let (progress, commits) = mpsc::channel();
+    let is_reading = Barrier::new(2);
+    thread::scope(|scope| {
+        let is_reading = &is_reading;
+        scope.spawn(move || {
+            let _snapshot = store.snapshot().expect("a snapshot");
+            is_reading.wait();
+            // It gets the processor back only when the writer pauses.
+            while commits.recv_timeout(Duration::from_millis(500)).is_ok() {}
+        });
+        is_reading.wait();
+        for at in 0..200 {
+            let profile = factory.draft(0).kind(0).at(at).padded_to(50_000).build();
+            assert_eq!(test.admit(&[profile], NOW.0), [Outcome::Stored]);
+            test.commit_all();
+            let _reader_may_be_done = progress.send(());
+        }
+        drop(progress);
+    });
+    let free_bytes = DISK_BYTES - test.store().file_bytes();
+    assert!(free_bytes > test.store().reserve_bytes(), "{free_bytes} bytes are free");
     test.assert_clean();
 }
