@@ -92,6 +92,16 @@ impl Source {
     }
 }
 
+/// The next events of a corpus as NDJSON without valid signatures, for `import --no-verify`.
+pub fn unsigned_lines(corpus: &mut Generator, events: usize) -> anyhow::Result<Vec<u8>> {
+    let mut lines = Vec::new();
+    for _ in 0..events {
+        let (_, event) = corpus.next_unsigned().context("the corpus has ended")?;
+        event.write_forged(&mut lines)?;
+    }
+    Ok(lines)
+}
+
 /// What a client has measured.
 #[derive(Default)]
 pub struct ClientTimes {

@@ -14,6 +14,7 @@ pub(super) mod scripts;
 mod singles;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
@@ -21,7 +22,7 @@ use clap::builder::PossibleValuesParser;
 use rustc_hash::FxHashSet;
 use serde::{Deserialize, Serialize};
 
-use self::client::{Reply, play};
+use self::client::{Reply, play, play_for};
 use self::population::Population;
 use self::request::Request;
 use self::scripts::SCRIPTS;
@@ -31,6 +32,7 @@ use super::query::warn_if_uncompressed;
 use super::series::{self, Series};
 use super::visits::index::{Index, Scope};
 use super::visits::kept;
+use crate::corpus::Manifest;
 use crate::report::{Report, Status};
 use crate::row::Row;
 use crate::socket::{Socket, Target};
@@ -55,6 +57,15 @@ pub struct Apps {
     /// Keep the requests and their answers in this file, which spares the next run reading the corpus
     #[arg(long, value_name = "FILE")]
     keep: Option<PathBuf>,
+    /// How much of the corpus the relay holds, from its beginning
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u64).range(1..100))]
+    held: Option<u64>,
+    /// Measure the single requests only
+    #[arg(long)]
+    no_visits: bool,
+    /// Send no further single request of a case after this many seconds
+    #[arg(long, value_name = "S")]
+    stop_after_s: Option<u64>,
 }
 
 fn case_names() -> PossibleValuesParser {
@@ -107,11 +118,17 @@ pub(crate) fn run(target: &Target, args: &Apps, emit: &mut dyn FnMut(Report)) {
         Ok(plan) => plan,
         Err(error) => return emit(Row::new("apps", "corpus", target).close(Err(error))),
     };
-    let reports = run_cases(target, args, &plan.singles, measure_singles, emit);
+    let time_max = args.stop_after_s.map_or(Duration::MAX, Duration::from_secs);
+    let measure = async |target: &Target, requests: &[Request], row: &mut Row| {
+        measure_singles(target, requests, time_max, row).await
+    };
+    let reports = run_cases(target, args, &plan.singles, measure, emit);
     if !reports.is_empty() {
         emit(series::geometric_mean("apps", target, &reports));
     }
-    run_cases(target, args, &plan.visits, measure_visits, emit);
+    if !args.no_visits {
+        run_cases(target, args, &plan.visits, measure_visits, emit);
+    }
 }
 
 fn prepare(args: &Apps) -> anyhow::Result<Plan> {
@@ -120,11 +137,16 @@ fn prepare(args: &Apps) -> anyhow::Result<Plan> {
     let Some(file) = &args.keep else { return draw(args, scale) };
     // One file serves all shorter runs.
     let scale = scale.max(1.0);
-    kept::read_or_draw(file, &args.corpus, &format!("apps at scale {scale}"), || draw(args, scale))
+    let description = format!("apps at scale {scale} on {} %", args.held.unwrap_or(100));
+    kept::read_or_draw(file, &args.corpus, &description, || draw(args, scale))
 }
 
 fn draw(args: &Apps, scale: f64) -> anyhow::Result<Plan> {
-    let index = Index::read(&args.corpus, Scope::Everything)?;
+    let events = match args.held {
+        Some(percent) => (Manifest::beside(&args.corpus)?.events * percent / 100) as usize,
+        None => usize::MAX,
+    };
+    let index = Index::read_first(&args.corpus, events, Scope::Everything)?;
     let population = Population::new(&index)?;
     let singles = SINGLES.iter().map(|single| {
         Case::new(single.name, single.count, scale, |count| single.draw(&population, count))
@@ -169,12 +191,16 @@ fn run_cases<T>(
 async fn measure_singles(
     target: &Target,
     requests: &[Request],
+    time_max: Duration,
     row: &mut Row,
 ) -> anyhow::Result<()> {
     let mut socket = Socket::connect(target, 0).await?;
     warn_if_uncompressed(&socket, row);
     let series = Series::begin(target, row).await?;
-    let replies = play(&mut socket, requests, target.silence).await?;
+    let replies = play_for(&mut socket, requests, target.silence, time_max).await?;
+    if replies.len() < requests.len() {
+        row.warn(format!("cut off after {} of {} requests", replies.len(), requests.len()));
+    }
     report(series, requests, &replies, row).await
 }
 

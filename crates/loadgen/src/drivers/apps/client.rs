@@ -39,11 +39,25 @@ pub(in crate::drivers) async fn play(
     requests: &[Request],
     silence: Duration,
 ) -> anyhow::Result<Vec<Reply>> {
+    play_for(socket, requests, silence, Duration::MAX).await
+}
+
+/// Like [`play`], but sends no further request after `time_max`. Returns a reply for each one sent.
+pub(super) async fn play_for(
+    socket: &mut Socket,
+    requests: &[Request],
+    silence: Duration,
+    time_max: Duration,
+) -> anyhow::Result<Vec<Reply>> {
+    let start = Instant::now();
     let mut client = Client { requests, silence, ..Client::default() };
     for (place, request) in requests.iter().enumerate() {
         let id = client.subscription_id(place);
         while client.in_flight.len() >= request.in_flight_max || client.is_in_flight(&id) {
             client.read(socket).await?;
+        }
+        if place > 0 && start.elapsed() >= time_max {
+            break;
         }
         client.send(socket, place).await?;
     }

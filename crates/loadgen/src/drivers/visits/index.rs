@@ -72,10 +72,19 @@ struct Entry {
 
 impl Index {
     pub(in crate::drivers) fn read(path: &Path, scope: Scope) -> anyhow::Result<Self> {
+        Self::read_first(path, usize::MAX, scope)
+    }
+
+    /// Indexes the first `events` of a corpus.
+    pub(in crate::drivers) fn read_first(
+        path: &Path,
+        events: usize,
+        scope: Scope,
+    ) -> anyhow::Result<Self> {
         let mut index = Self::default();
         let mut effective = EffectiveBuilder::new(now());
         let mut entries = Vec::new();
-        for event in Stored::open(path)? {
+        for event in Stored::open(path)?.take(events) {
             let event = event?;
             effective.add(event.view());
             if scope == Scope::Everything
