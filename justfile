@@ -178,7 +178,7 @@ fuzz-costs:
 audit *ARGS:
     cargo audit {{ARGS}}
 
-# Rerun every benchmark that the docs quote, and update docs/benchmarks/README.md and the README's tables (about two hours); needs strfry. For one section: `just figures --only apps`
+# Rerun every benchmark that the docs quote, and update docs/benchmarks/README.md and the README's tables (about three hours); needs strfry. For one section: `just figures --only apps`
 [group('more benchmarks')]
 figures *ARGS: build-programs
     target/release/zeolite-bench figures {{ARGS}}
@@ -216,7 +216,7 @@ bench-members *ARGS: build-programs
 # Benchmark a store that is five times larger than memory, on the disk that holds DIR (about 15 minutes for each relay); needs the right to create cgroups
 [group('more benchmarks')]
 bench-disk DIR *ARGS: build-programs
-    target/release/zeolite-bench run disk --out {{quote(DIR)}}/zeolite-bench-$(date +%s) {{ARGS}}
+    target/release/zeolite-bench run disk disk-apps --out {{quote(DIR)}}/zeolite-bench-$(date +%s) {{ARGS}}
 
 # Write ten million events to a relay with disk space for half of them and 2 GB of memory, to see what grows over time
 [group('more benchmarks')]

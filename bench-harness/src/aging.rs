@@ -15,6 +15,7 @@ use anyhow::{Context, ensure};
 use clap::{Args, value_parser};
 use zeolite_loadgen::Target;
 use zeolite_loadgen::aging::{BLOCK_EVENTS, ClientTimes, Source, run_client};
+use zeolite_loadgen::report::Report;
 use zeolite_loadgen::world::served;
 
 use crate::collect_clients::metric;
@@ -168,8 +169,8 @@ impl<'a> Relays<'a> {
         let directory_bytes = self.aging.store_bytes().or_else(|_| self.aging.store_bytes())?;
         let sizes = [stored_bytes, exempt_bytes, file_bytes, directory_bytes, private_bytes];
         let sizes = sizes.map(|bytes| (bytes / 1_000_000).to_string()).join(" | ");
-        let ok_ms = p99_ms(&mut times.ok);
-        let query_ms = p99_ms(&mut times.queries);
+        let ok_ms = percentile_ms(&mut times.ok, 99);
+        let query_ms = percentile_ms(&mut times.queries, 99);
         Ok((format!("{seconds} | {sizes} | {ok_ms:.1} | {query_ms:.1}"), times))
     }
 
@@ -225,14 +226,16 @@ impl<'a> Relays<'a> {
     }
 }
 
-fn stats(instance: &Instance<'_>) -> anyhow::Result<String> {
+/// The output of `zeolite-relay stats`.
+pub(crate) fn stats(instance: &Instance<'_>) -> anyhow::Result<String> {
     let path = instance.dir().join("stats.txt");
     let mut stats = command(instance, "stats", Stdio::null(), fs::File::create(&path)?)?;
     stats.finish(Instant::now(), SILENCE, || {})?;
     Ok(fs::read_to_string(path)?)
 }
 
-fn command(
+/// Starts a subcommand of `zeolite-relay`.
+pub(crate) fn command(
     instance: &Instance<'_>,
     line: &str,
     stdin: impl Into<Stdio>,
@@ -243,7 +246,27 @@ fn command(
     instance.spawn("command", &words, &[], stdin, stdout)
 }
 
-fn p99_ms(times: &mut [Duration]) -> f64 {
+/// Runs the timed client against a running relay, and adds its latencies to a row.
+pub(crate) fn time_client(
+    instance: &Instance<'_>,
+    time: Duration,
+    row: &mut Report,
+) -> anyhow::Result<()> {
+    let target = Target::new(&instance.url(), None, SILENCE)?;
+    let start = Instant::now();
+    let mut times = run_client(&target, || start.elapsed() >= time)?;
+    let figures = [
+        ("queries", times.queries.len() as f64),
+        ("query_p50_ms", percentile_ms(&mut times.queries, 50)),
+        ("query_p99_ms", percentile_ms(&mut times.queries, 99)),
+        ("ok_p50_ms", percentile_ms(&mut times.ok, 50)),
+        ("ok_p99_ms", percentile_ms(&mut times.ok, 99)),
+    ];
+    row.figures.extend(figures.map(|(name, value)| (name.to_owned(), value)));
+    Ok(())
+}
+
+fn percentile_ms(times: &mut [Duration], percent: usize) -> f64 {
     times.sort_unstable();
-    times[times.len() * 99 / 100].as_secs_f64() * 1e3
+    times[times.len() * percent / 100].as_secs_f64() * 1e3
 }

@@ -136,6 +136,16 @@ impl<'a> Bench<'a> {
         Corpus::open(path, choice.over_sockets).map(Some)
     }
 
+    /// The shape and size of a corpus that a scenario generates while it runs.
+    pub(crate) fn shape_and_events(&self, scenario: &Scenario) -> anyhow::Result<(Shape, u64)> {
+        let choice = scenario.corpus.as_ref().context("the scenario has no corpus")?;
+        let name = choice.shape.as_ref().unwrap_or(&self.args.corpus);
+        let Ok(shape) = Shape::from_str(name, false) else {
+            bail!("{} generates its events: give --corpus a name instead of a file", scenario.name);
+        };
+        Ok((shape, self.events.unwrap_or(choice.events)))
+    }
+
     pub fn instance(
         &self,
         launcher: &Launcher,
@@ -191,7 +201,17 @@ impl<'a> Bench<'a> {
         }
         let is_empty = part.is_empty();
         let instance = match &self.args.stores {
-            Some(stores) if part == WHOLE => self.kept_instance(stores, installed, corpus)?,
+            Some(stores) if !is_empty => {
+                let suffix = if part == WHOLE {
+                    String::new()
+                } else {
+                    format!("-{}-to-{}", part.start, part.end)
+                };
+                let kept = KeptStore::new(stores, installed, corpus, &suffix)?;
+                self.kept_instance(&kept, installed, |instance| {
+                    self.import(instance, corpus, &part)
+                })?
+            }
             _ => {
                 let instance = self.fill(installed, corpus, &part)?;
                 if !is_empty {
@@ -213,16 +233,15 @@ impl<'a> Bench<'a> {
     /// An instance on the store of an earlier run, which is filled again if it is out of date.
     fn kept_instance(
         &self,
-        stores: &Path,
+        kept: &KeptStore,
         installed: &'a Installed,
-        corpus: &Corpus,
+        fill: impl FnOnce(&Instance<'a>) -> anyhow::Result<()>,
     ) -> anyhow::Result<Instance<'a>> {
-        let kept = KeptStore::new(stores, installed, corpus)?;
         let instance = self.instance(&self.launcher, installed)?;
         instance.link_store(&kept.store())?;
         if !kept.is_current() {
             kept.clear()?;
-            self.import(&instance, corpus, &WHOLE)?;
+            fill(&instance)?;
             instance.settle()?;
             kept.mark_current()?;
         }

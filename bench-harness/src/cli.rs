@@ -17,7 +17,7 @@ Examples:
   zeolite-bench run                                everything small, under 10 minutes
   zeolite-bench run fanout ingest --rounds 5       two sets of scenarios, five rounds
   zeolite-bench run query --engine-file mine.toml --engine mine,zeolite
-  zeolite-bench figures                            all that the documents quote, about two hours
+  zeolite-bench figures                            all that the documents quote, about three hours
 
 zeolite must be built (`cargo build --release`). Other relays are found on PATH or by a variable:
 STRFRY_BIN=/path/to/strfry. A relay that breaks gives error rows that say why. Ctrl-C ends every process
@@ -67,7 +67,7 @@ pub(crate) const MEMBERS_ROUNDS: u32 = 20;
 
 const FIGURES_EXAMPLES: &str = "\
 Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 50 GB of
-disk, and takes about two hours on two cores. nosfry takes part if it is installed. Each section is written as soon as
+disk, and takes about three hours on two cores. nosfry takes part if it is installed. Each section is written as soon as
 it is measured, and the tables of README.md are copied from the page. If a measurement fails, its section stays as it
 is, and the exit code is 1.
 
@@ -179,7 +179,8 @@ impl CommonArgs {
 
 #[derive(Args, Debug)]
 pub struct RunArgs {
-    /// Sets (short, fanout, ingest, query, all) or scenarios, which `zeolite-bench list` shows
+    /// Sets (short, fanout, ingest, query, all) or scenarios, which `zeolite-bench list` shows.
+    /// `disk:export,compact` runs only these jobs of a disk scenario
     #[arg(value_name = "NAME", default_value = "short")]
     pub names: Vec<String>,
     /// Events of every corpus [default: what each scenario says]
@@ -213,7 +214,7 @@ pub struct FiguresArgs {
     /// An alias of `--only visits`
     #[arg(long, hide = true)]
     pub only_visits: bool,
-    /// How often each scenario is measured [default: once or twice]
+    /// How often each scenario is measured [default: three times for headlines, else once or twice]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub rounds: Option<u32>,
     /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]

@@ -1,5 +1,6 @@
-//! Work on a store that is larger than memory: bulk publishing, serving a mirror, and the commands
-//! that read everything. Each row starts with a cold cache.
+//! Work on a store that is larger than memory: queries, bulk publishing, serving a mirror, and the
+//! commands that read everything. Each `[[run]]` of a scenario names a [`Job`], which starts
+//! with a cold cache.
 //!
 //! The store is in the results folder, which is on the disk under test. Whatever a row writes
 //! elsewhere, such as the mirror's copy, goes to the folder of corpora.
@@ -12,6 +13,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use clap::ValueEnum;
 use tempfile::TempDir;
 use zeolite_loadgen::report::Report;
 
@@ -19,8 +21,8 @@ use crate::bench::{Bench, Corpus, export_ids};
 use crate::engine::{self, Installed, Mechanism, find_program};
 use crate::generator;
 use crate::instance::{Instance, disk_bytes};
-use crate::load::{Outcome, limit_memory};
-use crate::process::{Launcher, Process};
+use crate::load::{Outcome, error_row, memory_bytes};
+use crate::process::{Launcher, Process, Samples};
 use crate::scenario::Scenario;
 
 /// How much of the corpus the store holds. The rest is published as new events.
@@ -34,8 +36,30 @@ const EVENTS_PER_BULK_SECOND: f64 = 80_000.0;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-const MIRRORS: [(&str, Mechanism); 2] =
-    [("mirror", Mechanism::Auto), ("mirror by NIP-77", Mechanism::Negentropy)];
+/// The share of the requests of `apps` that is sent, chosen so that a slow relay answers them all.
+const APPS_SCALE: &str = "0.05";
+
+/// A relay that waits for its disk may be silent for longer than the load generator's default.
+const SILENCE_S: &str = "60";
+
+/// The row that describes the disk, the store and the memory limit.
+pub(crate) const PROBE: &str = "probe";
+
+/// Jobs run in this order: first without the memory limit, and last if they change the store.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+enum Job {
+    Probe,
+    MirrorCached,
+    Nip77Cached,
+    Apps,
+    Mirror,
+    Nip77,
+    Export,
+    Compact,
+    Check,
+    Duplicates,
+    New,
+}
 
 pub(crate) fn run<'a>(
     bench: &mut Bench<'a>,
@@ -43,38 +67,48 @@ pub(crate) fn run<'a>(
     installed: &'a Installed,
     memory_percent: u64,
 ) -> anyhow::Result<Outcome> {
+    let jobs = jobs(scenario)?;
     let corpus = bench.corpus(scenario)?.context("the scenario has no corpus")?;
     let mut store = bench.filled_instance(installed, &corpus, 0..HELD_PERCENT)?;
-    store.configure_for(&scenario.name)?;
-    bench.say(format!("{}: {}", scenario.name, installed.name()));
     let rows = Rows {
         launcher: bench.launcher.clone(),
         zeolite: engine::zeolite()?,
         scratch: tempfile::tempdir_in(corpus.path.parent().context("a corpus is in a folder")?)?,
-        time_max: Duration::from_secs(scenario.timeout_s),
+        memory_bytes: memory_bytes(&store, memory_percent)?,
+        corpus: corpus.clone(),
     };
-    let mirrors = MIRRORS.iter().filter(|(_, mechanism)| installed.engine.can_serve(*mechanism));
-
-    let mut reports = vec![probe::measure(&store)?];
-    for (case, mechanism) in mirrors.clone() {
-        store.cache_store()?;
-        reports.push(rows.mirror(&format!("{case}, from memory"), &store, *mechanism)?);
-    }
-    limit_memory(&mut store, memory_percent)?;
-    for (case, mechanism) in mirrors {
+    let mut reports = Vec::new();
+    let mut is_limited = false;
+    for (job, case) in jobs {
+        ensure!(!store.is_interrupted(), "interrupted");
+        let name = format!("{}:{case}", scenario.name);
+        bench.say(format!("{name}: {}", installed.name()));
+        store.reset_config()?;
+        store.configure_for(&scenario.name)?;
+        store.configure_for(&name)?;
+        if job > Job::Nip77Cached && !is_limited {
+            store.limit_memory(rows.memory_bytes)?;
+            is_limited = true;
+        }
         store.evict_store()?;
-        reports.push(rows.mirror(case, &store, *mechanism)?);
-    }
-    for command in [Rows::export, Rows::compact, Rows::check] {
-        store.evict_store()?;
-        reports.extend(command(&rows, &store)?);
-    }
-    for case in ["duplicates", "new"] {
-        store.evict_store()?;
-        reports.extend(rows.bulk(case, &store, &corpus)?);
+        match rows.measure(job, case, &store) {
+            Ok(measured) => reports.extend(measured),
+            Err(error) => reports.push(Report { case: case.to_owned(), ..error_row(&error) }),
+        }
     }
     let rows = reports.into_iter().map(|report| (report, None)).collect();
     Ok(Outcome { rows, stderr: None, corpus: Some(corpus.id) })
+}
+
+/// A scenario's jobs with their names, in the order in which they must run.
+fn jobs(scenario: &Scenario) -> anyhow::Result<Vec<(Job, &str)>> {
+    let mut jobs = Vec::new();
+    for run in &scenario.run {
+        let job = Job::from_str(&run.load, false).map_err(anyhow::Error::msg)?;
+        jobs.push((job, run.load.as_str()));
+    }
+    jobs.sort_unstable();
+    Ok(jobs)
 }
 
 struct Rows {
@@ -83,10 +117,35 @@ struct Rows {
     /// The mirror of every relay.
     zeolite: Installed,
     scratch: TempDir,
-    time_max: Duration,
+    memory_bytes: u64,
+    corpus: Corpus,
 }
 
 impl Rows {
+    /// Returns no row if the relay lacks what the job needs.
+    fn measure(&self, job: Job, case: &str, store: &Instance<'_>) -> anyhow::Result<Vec<Report>> {
+        let has_nip77 = store.installed.engine.can_serve(Mechanism::Negentropy);
+        Ok(match job {
+            Job::Probe => vec![probe::measure(store, self.memory_bytes)?],
+            Job::Nip77Cached | Job::Nip77 if !has_nip77 => Vec::new(),
+            Job::MirrorCached => {
+                store.cache_store()?;
+                vec![self.mirror(case, store, Mechanism::Auto)?]
+            }
+            Job::Nip77Cached => {
+                store.cache_store()?;
+                vec![self.mirror(case, store, Mechanism::Negentropy)?]
+            }
+            Job::Apps => self.apps(store)?,
+            Job::Mirror => vec![self.mirror(case, store, Mechanism::Auto)?],
+            Job::Nip77 => vec![self.mirror(case, store, Mechanism::Negentropy)?],
+            Job::Export => Vec::from_iter(self.export(store)?),
+            Job::Compact => Vec::from_iter(self.compact(store)?),
+            Job::Check => Vec::from_iter(self.check(store)?),
+            Job::Duplicates | Job::New => self.bulk(case, store)?,
+        })
+    }
+
     fn mirror(
         &self,
         case: &str,
@@ -122,7 +181,9 @@ impl Rows {
         let start = Instant::now();
         let mut export = store.spawn("export", command, &[], Stdio::null(), writer)?;
         let lines = thread::spawn(|| count_lines(reader));
-        let (seconds, _) = export.finish(start, self.time_max, || {})?;
+        self.wait_briefly(&mut export)?;
+        let seconds = start.elapsed().as_secs_f64();
+        drop(export);
         let events = lines.join().expect("counting does not panic")?;
         Ok(Some(row("export", "events_per_s", events as f64 / seconds)))
     }
@@ -142,7 +203,8 @@ impl Rows {
         Ok(Some(row("compact", "mb_per_s", megabytes / start.elapsed().as_secs_f64())))
     }
 
-    /// Only zeolite has this command.
+    /// Only zeolite has this command. It reports no progress, so if it is cut off, the row only has
+    /// the rate at which it read from the disk.
     fn check(&self, store: &Instance<'_>) -> anyhow::Result<Option<Report>> {
         if !store.installed.engine.is_zeolite() {
             return Ok(None);
@@ -150,23 +212,46 @@ impl Rows {
         let command = ["{bin}", "--config", "{config}", "check"].map(str::to_owned);
         let start = Instant::now();
         let mut check = store.spawn("check", &command, &[], Stdio::null(), Stdio::null())?;
-        let (seconds, _) = check.finish(start, self.time_max, || {})?;
+        let mut samples = Samples::default();
+        samples.add(check.id());
+        self.wait_briefly(&mut check)?;
+        let seconds = start.elapsed().as_secs_f64();
+        samples.add(check.id());
+        if check.exit_status().is_none() {
+            let megabytes = samples.read_bytes(0, u64::MAX) as f64 / 1e6;
+            return Ok(Some(row("check", "read_mb_per_s", megabytes / seconds)));
+        }
         let megabytes = store.largest_file()?.metadata()?.len() as f64 / 1e6;
         Ok(Some(row("check", "mb_per_s", megabytes / seconds)))
     }
 
-    fn bulk(
-        &self,
-        case: &str,
-        store: &Instance<'_>,
-        corpus: &Corpus,
-    ) -> anyhow::Result<Vec<Report>> {
-        let seconds = (corpus.id.events as f64 / EVENTS_PER_BULK_SECOND).min(ROW_MAX.as_secs_f64());
-        let (url, file) = (store.url(), corpus.path.to_string_lossy());
-        let (held, seconds) = (HELD_PERCENT.to_string(), seconds.to_string());
-        let mut args = vec!["run", "bulk", "--url", &url, "--corpus", &file];
-        args.extend(["--held", &held, "--case", case, "--seconds", &seconds]);
+    fn apps(&self, store: &Instance<'_>) -> anyhow::Result<Vec<Report>> {
+        let plan = format!("{}.disk-apps", self.corpus.path.display());
+        let seconds = ROW_MAX.as_secs().to_string();
+        let mut args = vec!["apps", "--no-visits", "--scale", APPS_SCALE];
+        args.extend(["--keep", &plan, "--stop-after-s", &seconds]);
+        self.load(store, &args)
+    }
+
+    fn bulk(&self, case: &str, store: &Instance<'_>) -> anyhow::Result<Vec<Report>> {
+        let seconds = self.load_time().as_secs_f64().to_string();
+        self.load(store, &["bulk", "--case", case, "--seconds", &seconds])
+    }
+
+    fn load_time(&self) -> Duration {
+        Duration::from_secs_f64(self.corpus.id.events as f64 / EVENTS_PER_BULK_SECOND).min(ROW_MAX)
+    }
+
+    /// Starts the relay, and runs a driver of the load generator against it.
+    fn load(&self, store: &Instance<'_>, driver: &[&str]) -> anyhow::Result<Vec<Report>> {
         let relay = store.start()?;
+        let url = store.url();
+        let pid = relay.id().to_string();
+        let file = self.corpus.path.to_string_lossy();
+        let held = HELD_PERCENT.to_string();
+        let mut args = vec!["run", "--url", &url, "--pid", &pid, "--silence-s", SILENCE_S];
+        args.extend(driver);
+        args.extend(["--corpus", &file, "--held", &held]);
         let rows = generator::run(&self.launcher, &args, self.scratch.path());
         relay.stop();
         rows

@@ -11,7 +11,7 @@ use clap::ValueEnum;
 use serde::Deserialize;
 
 use crate::results::{Identity, Skipped};
-use crate::scenario::Scenario;
+use crate::scenario::{Scenario, ZEOLITE_ONLY};
 
 /// In the order of the first round.
 const BUILT_IN: [&str; 5] = [
@@ -38,7 +38,7 @@ pub struct Engine {
     /// Makes gift wraps private: texts of the configuration, each with the text that replaces it.
     /// Without the table, the relay is left out of scenarios whose readers log in.
     pub private_kinds: Option<BTreeMap<String, String>>,
-    /// Such replacements for single scenarios of the load generator, by their names.
+    /// Such replacements for single scenarios by their names, or for jobs, as in `disk:export`.
     #[serde(default)]
     pub scenario: BTreeMap<String, BTreeMap<String, String>>,
     /// Cases of the driver `messenger` that the relay cannot answer with private kinds. A run that
@@ -144,6 +144,9 @@ impl Engine {
             Some(reason) => Some(reason),
             None if scenario.private_kinds && self.private_kinds.is_none() => {
                 Some("its engine file has no [private_kinds], which turns logins on")
+            }
+            None if ZEOLITE_ONLY.contains(&scenario.name.as_str()) && !self.is_zeolite() => {
+                Some("it uses zeolite's own commands")
             }
             None => None,
         }

@@ -9,6 +9,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
 mod headlines;
+mod large;
 mod page;
 mod parts;
 mod plan;
@@ -35,6 +36,7 @@ use crate::results::date_and_time;
 
 const DOCS: &str = "docs/benchmarks";
 const README: &str = "README.md";
+const CORPUS: &str = "network-v2";
 
 /// The relay of this project, the one that it is always compared with, and one that may be absent.
 const OURS: &str = "zeolite";
@@ -64,7 +66,7 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
     let common = CommonArgs {
         engine_file: Vec::new(),
         engine: RELAYS.map(str::to_owned).to_vec(),
-        corpus: "network-v2".to_owned(),
+        corpus: CORPUS.to_owned(),
         rounds: args.rounds,
         out: None,
         corpora: args.corpora.clone(),

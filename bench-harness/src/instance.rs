@@ -178,6 +178,30 @@ impl<'a> Instance<'a> {
         Ok(())
     }
 
+    /// Undoes all changes to the configuration.
+    pub(crate) fn reset_config(&self) -> anyhow::Result<()> {
+        if let Some(config) = &self.installed.engine.config {
+            fs::write(self.dir().join(&config.name), fill(&config.template, &self.values))?;
+        }
+        Ok(())
+    }
+
+    /// Sets one value in a configuration that is written in TOML.
+    pub(crate) fn set(
+        &self,
+        table: &str,
+        key: &str,
+        value: impl Into<toml::Value>,
+    ) -> anyhow::Result<()> {
+        let config = self.installed.engine.config.as_ref().context("the engine has no [config]")?;
+        let path = self.dir().join(&config.name);
+        let mut file: toml::Table = fs::read_to_string(&path)?.parse()?;
+        let entry = file.entry(table).or_insert_with(|| toml::Table::new().into());
+        let settings = entry.as_table_mut().with_context(|| format!("{table} is not a table"))?;
+        settings.insert(key.to_owned(), value.into());
+        Ok(fs::write(path, file.to_string())?)
+    }
+
     /// Sets the port and the template of the configuration, for the processes that it starts from now on.
     pub(crate) fn configure(&mut self, port: u16, template: &str) -> anyhow::Result<()> {
         let config = self.installed.engine.config.as_ref().context("the engine has no [config]")?;

@@ -16,12 +16,15 @@ pub(crate) struct KeptStore {
 }
 
 impl KeptStore {
+    /// `suffix` tells apart the stores that are filled from one corpus.
     pub(crate) fn new(
         stores: &Path,
         installed: &Installed,
         corpus: &Corpus,
+        suffix: &str,
     ) -> anyhow::Result<Self> {
-        let mut name = format!("{}-{}-{}", installed.name(), corpus.id.shape, corpus.id.events);
+        let mut name =
+            format!("{}-{}-{}{suffix}", installed.name(), corpus.id.shape, corpus.id.events);
         if corpus.over_sockets {
             name += "-published";
         }

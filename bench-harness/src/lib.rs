@@ -19,6 +19,7 @@ mod dump;
 pub mod engine;
 pub mod figures;
 pub mod generator;
+mod growth;
 mod idle;
 pub mod instance;
 mod kept;

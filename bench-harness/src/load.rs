@@ -144,14 +144,14 @@ fn prepare<'a>(
         bench.instance(&bench.launcher, installed)?
     };
     if let Some(percent) = choice.memory_percent {
-        limit_memory(&mut instance, percent)?;
+        instance.limit_memory(memory_bytes(&instance, percent)?)?;
     }
     Ok(instance)
 }
 
-/// Limits the memory of an instance to a share of its store's size.
-pub(crate) fn limit_memory(instance: &mut Instance<'_>, percent: u64) -> anyhow::Result<()> {
-    instance.limit_memory(MEMORY_BYTES_MIN.max(instance.store_bytes()? * percent / 100))
+/// The memory limit for an instance: a share of its store's size.
+pub(crate) fn memory_bytes(instance: &Instance<'_>, percent: u64) -> anyhow::Result<u64> {
+    Ok(MEMORY_BYTES_MIN.max(instance.store_bytes()? * percent / 100))
 }
 
 /// A row that says why there are no others.

@@ -13,18 +13,39 @@ use crate::load::{self, Outcome};
 use crate::process::{INTERRUPTED, Launcher, MemoryLimit};
 use crate::results::{Folder, Machine, Record, Results, RunInfo, Skipped, date_and_time, number};
 use crate::scenario::{self, Kind, Run, SHORT, Scenario};
-use crate::{disk, report, sync, transfer};
+use crate::{disk, growth, report, sync, transfer};
 
 /// Roughly how long a measurement takes on two cores, its preparation included.
 const SHORT_S: u64 = 10;
 const FULL_S: u64 = 40;
-const DISK_S: u64 = 180;
+const DISK_JOB_S: u64 = 18;
+const GROWTH_S_PER_100_000: u64 = 6;
 const SYNC_S_PER_100_000: u64 = 20;
 
 pub fn run_sets(args: &RunArgs) -> anyhow::Result<ExitCode> {
-    let scenarios = scenario::load(&args.scenario_file)?;
+    let mut scenarios = scenario::load(&args.scenario_file)?;
+    let mut names = Vec::new();
+    for name in &args.names {
+        names.push(select_jobs(&mut scenarios, name)?.to_owned());
+    }
     let options = |_: &Scenario| SyncOptions::default();
-    finish(&measure(&scenarios, &args.names, args.events, &options, &args.common)?, &scenarios)
+    finish(&measure(&scenarios, &names, args.events, &options, &args.common)?, &scenarios)
+}
+
+/// For a name such as `disk:export,compact`, drops the scenario's other jobs and returns `disk`.
+fn select_jobs<'a>(scenarios: &mut [Scenario], asked: &'a str) -> anyhow::Result<&'a str> {
+    let Some((name, jobs)) = asked.split_once(':') else { return Ok(asked) };
+    let has_jobs = |one: &Scenario| one.kind == Kind::Transfer && !one.run.is_empty();
+    let Some(scenario) = scenarios.iter_mut().find(|one| one.name == name && has_jobs(one)) else {
+        return Ok(asked);
+    };
+    let jobs: Vec<&str> = jobs.split(',').collect();
+    let known: Vec<&str> = scenario.run.iter().map(|run| run.load.as_str()).collect();
+    if let Some(job) = jobs.iter().find(|job| !known.contains(job)) {
+        bail!("{name} has no job called {job:?}: choose from {}", known.join(", "));
+    }
+    scenario.run.retain(|run| run.load == disk::PROBE || jobs.contains(&run.load.as_str()));
+    Ok(name)
 }
 
 pub fn run_sync(args: &SyncArgs) -> anyhow::Result<ExitCode> {
@@ -75,7 +96,8 @@ pub(crate) fn measure(
         match (&measurement.task, events.or(own)) {
             _ if short => SHORT_S,
             (Task::SyncFrom(..), Some(events)) => SYNC_S_PER_100_000 * events / 100_000,
-            (Task::Disk(_), _) => DISK_S,
+            (Task::Disk(_), _) => DISK_JOB_S * measurement.scenario.run.len() as u64,
+            (Task::Growth, Some(events)) => GROWTH_S_PER_100_000 * events / 100_000,
             _ => FULL_S,
         }
     });
@@ -127,6 +149,7 @@ struct Measurement<'a> {
 enum Task<'a> {
     Load(&'a Run),
     Transfer,
+    Growth,
     /// With the relay's memory, in per cent of its store.
     Disk(u64),
     SyncFrom(&'a Installed, SyncOptions),
@@ -147,10 +170,11 @@ fn plan<'a>(
         for scenario in scenarios.iter().filter(|scenario| round < rounds_of(scenario)) {
             let Some(set) = names.iter().find(|name| scenario.is_in(name)) else { continue };
             let limit = scenario.corpus.as_ref().and_then(|choice| choice.memory_percent);
+            let is_limited = limit.is_some() || scenario.name == growth::NAME;
             let mut able = Vec::new();
             for engine in engines {
                 let reason = engine.engine.why_unsupported(scenario);
-                match reason.or(no_limit.as_deref().filter(|_| limit.is_some())) {
+                match reason.or(no_limit.as_deref().filter(|_| is_limited)) {
                     None => able.push(engine),
                     Some(reason) if round == 0 => {
                         let name = format!("{} of {}", scenario.name, engine.name());
@@ -167,6 +191,11 @@ fn plan<'a>(
                 measurements.push(Measurement { scenario, round, engine, task });
             };
             match scenario.kind {
+                Kind::Transfer if scenario.name == growth::NAME => {
+                    for engine in &able {
+                        add(engine, Task::Growth);
+                    }
+                }
                 Kind::Transfer => {
                     for engine in &able {
                         add(engine, limit.map_or(Task::Transfer, Task::Disk));
@@ -214,6 +243,7 @@ impl<'a> Measurement<'a> {
         match &self.task {
             Task::Load(run) => load::run(bench, self.scenario, run, self.engine),
             Task::Transfer => transfer::run(bench, self.scenario, self.engine),
+            Task::Growth => growth::run(bench, self.scenario, self.engine),
             Task::Disk(percent) => disk::run(bench, self.scenario, self.engine, *percent),
             Task::SyncFrom(source, options) => {
                 sync::run(bench, self.scenario, options, source, self.engine)

@@ -33,6 +33,7 @@ const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/memory.toml"),
     include_str!("../scenarios/disk.toml"),
     include_str!("../scenarios/disk-apps.toml"),
+    include_str!("../scenarios/growth.toml"),
     include_str!("../scenarios/bulk-read.toml"),
     include_str!("../scenarios/transfer.toml"),
     include_str!("../scenarios/reconcile.toml"),
@@ -40,6 +41,9 @@ const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/crash.toml"),
     include_str!("../scenarios/soak.toml"),
 ];
+
+/// Scenarios that use zeolite's own commands and settings.
+pub(crate) const ZEOLITE_ONLY: &[&str] = &[crate::growth::NAME];
 
 /// Everything, but not the short runs.
 pub const ALL: &str = "all";
@@ -95,7 +99,7 @@ pub enum Kind {
     #[default]
     Load,
     /// NDJSON goes into a store and out of it. With a `memory_percent`, the store is filled first, and
-    /// events also go in and out over sockets.
+    /// each `[[run]]` names a job on it, as in `disk.toml`.
     Transfer,
     /// One relay mirrors another, in all pairs.
     Sync,

@@ -17,7 +17,7 @@ const RANDOM_READS: u64 = 500;
 const SEQUENTIAL_BYTES: u64 = 512 << 20;
 
 /// The median time of one random read, and the bandwidth of a sequential one.
-pub(super) fn measure(store: &Instance<'_>) -> anyhow::Result<Report> {
+pub(super) fn measure(store: &Instance<'_>, memory_bytes: u64) -> anyhow::Result<Report> {
     let file = File::open(store.largest_file()?)?;
     let pages = (file.metadata()?.len() / PAGE_BYTES).max(1);
 
@@ -40,7 +40,9 @@ pub(super) fn measure(store: &Instance<'_>) -> anyhow::Result<Report> {
     let mut input = BufReader::with_capacity(1 << 20, file.take(SEQUENTIAL_BYTES));
     let megabytes = io::copy(&mut input, &mut io::sink())? as f64 / 1e6;
 
-    let mut row = super::row("disk", "mb_per_s", megabytes / start.elapsed().as_secs_f64());
+    let mut row = super::row(super::PROBE, "mb_per_s", megabytes / start.elapsed().as_secs_f64());
     row.figures.insert("read_ms".to_owned(), latency_ms);
+    row.figures.insert("store_mb".to_owned(), store.store_bytes()? as f64 / 1e6);
+    row.figures.insert("memory_mb".to_owned(), memory_bytes as f64 / 1e6);
     Ok(row)
 }

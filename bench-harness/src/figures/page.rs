@@ -2,9 +2,9 @@
 
 use anyhow::{Context, bail, ensure};
 
-use super::plan::{DAY, SYNC_SLOW};
+use super::plan::{DAY, DISK, DISK_APPS, SYNC_SLOW};
 use super::tables::{Measure, Rows, Table};
-use super::{OURS, RELAYS};
+use super::{CORPUS, OURS, RELAYS};
 use crate::locked::LOCKED;
 use crate::report::{Group, groups};
 use crate::results::{Machine, Results};
@@ -63,8 +63,13 @@ pub(super) fn render(
     let mut groups = groups(&results.rows);
     groups.retain(|group| scenarios.iter().any(|scenario| scenario.name == group.scenario));
     groups.retain(|group| RELAYS.contains(&group.engine));
-    // The load of a day does not wait for a slow relay, and may overload a peer.
-    for group in groups.iter().filter(|group| group.scenario != DAY || group.engine == OURS) {
+    // The case of a sync is its source.
+    let is_engine = |name: &str| results.info.engines.iter().any(|engine| engine.name == name);
+    groups.retain(|group| RELAYS.contains(&group.case) || !is_engine(group.case));
+    // These loads do not wait for a slow relay, and may overload a peer.
+    let may_fail =
+        |group: &Group<'_>| [DAY, DISK].contains(&group.scenario) && group.engine != OURS;
+    for group in groups.iter().filter(|group| !may_fail(group)) {
         if let Some(failure) = group.failure() {
             bail!("{} {} {}: {failure}", group.engine, group.scenario, group.case);
         }
@@ -80,7 +85,10 @@ pub(super) fn render(
     for scenario in scenarios {
         let rows = run.rows(&scenario.name);
         ensure!(!rows.groups.is_empty(), "{} was not measured", scenario.name);
-        text = engine::fill(&text, &[(&format!("command {}", scenario.name), command(&rows))]);
+        text = engine::fill(
+            &text,
+            &[(&format!("command {}", scenario.name), command(scenario, &rows))],
+        );
         for plot in &scenario.plot {
             let name = format!("{}.svg", plot.name);
             if text.contains(&format!("]({name})")) {
@@ -127,13 +135,23 @@ fn describe_rounds(mut rounds: Vec<u32>) -> String {
 }
 
 /// The command that repeats a scenario alone, with the size, the rounds and the relays of its rows.
-fn command(rows: &Rows<'_>) -> String {
+fn command(scenario: &Scenario, rows: &Rows<'_>) -> String {
     let rounds = rows.rounds();
-    let recipe = match (rows.scenario, rows.events()) {
+    let mut recipe = match (rows.scenario, rows.events()) {
         ("sync", Some(events)) => format!("bench-sync {events}"),
         (SYNC_SLOW, Some(events)) => format!("bench-sync-slow {events}"),
+        (name @ (DISK | DISK_APPS), Some(events)) => {
+            format!("bench {name} --out DIR --events {events}")
+        }
         (name, Some(events)) => format!("bench {name} --events {events}"),
         (name, None) => format!("bench {name}"),
     };
+    let has_own_shape = scenario.corpus.as_ref().is_some_and(|choice| choice.shape.is_some());
+    if let Some(corpus) = rows.corpus()
+        && !has_own_shape
+        && corpus.shape != CORPUS
+    {
+        recipe += &format!(" --corpus {}", corpus.shape);
+    }
     format!("just {recipe} --rounds {rounds} --engine {}", rows.relays().join(","))
 }

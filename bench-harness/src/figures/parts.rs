@@ -9,26 +9,23 @@ use anyhow::{Context, ensure};
 use super::page::measured;
 use crate::results::{Machine, Results, date_and_time};
 
-/// The names of `[[bench]]` targets, which are also their placeholders in the page's template.
-const BENCHMARKS: &[&str] = &["batch", "compact", "frames", "deflate", "reconcile", "index"];
-
 /// The placeholder for the date and the machine.
 const MEASURED: &str = "measured";
 
 /// Writes what each benchmark prints into a results folder.
-pub(super) fn measure(folder: &Path) -> anyhow::Result<()> {
+pub(super) fn measure(folder: &Path, benchmarks: &[&'static str]) -> anyhow::Result<()> {
     eprintln!("Building the benchmarks of the parts");
     // With `--workspace`, features are those of the programs, so no dependency is built again.
     let mut build = Command::new("cargo");
     build.args(["bench", "--workspace", "--no-run"]);
-    for name in BENCHMARKS {
+    for name in benchmarks {
         build.args(["--bench", name]);
     }
     let status = build.status().context("cannot run cargo")?;
     ensure!(status.success(), "the benchmarks of the parts do not build");
 
     fs::write(file(folder, MEASURED), measured(&date_and_time(), &Machine::describe(folder)?))?;
-    for name in BENCHMARKS {
+    for name in benchmarks {
         eprintln!("benchmark {name}");
         let mut run = Command::new("cargo");
         run.args(["bench", "--quiet", "--workspace", "--bench", name, "--", "--short"]);
@@ -44,9 +41,12 @@ fn file(folder: &Path, name: &str) -> PathBuf {
 }
 
 /// The values of the placeholders; `None` if the folder lacks a benchmark.
-pub(super) fn read(folder: &Path) -> anyhow::Result<Option<Vec<(&'static str, String)>>> {
+pub(super) fn read(
+    folder: &Path,
+    benchmarks: &[&'static str],
+) -> anyhow::Result<Option<Vec<(&'static str, String)>>> {
     let mut values = Vec::new();
-    for &name in BENCHMARKS {
+    for &name in benchmarks {
         let Ok(text) = fs::read_to_string(file(folder, name)) else { return Ok(None) };
         values.push((name, text.trim().to_owned()));
     }

@@ -5,8 +5,9 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::sections::{Section, Source};
-use super::{queries, subscribers, writes};
+use super::{large, queries, subscribers, writes};
 use crate::cli::{self, CollectArgs, MembersArgs, SimulateCollectArgs, SyncOptions};
+use crate::growth;
 use crate::scenario::{self, Scenario};
 
 /// The scenario `sync` over the network link of `just bench-sync-slow`.
@@ -15,6 +16,11 @@ const ROUND_TRIP_MS: u64 = 100;
 const MBIT_PER_S: u64 = 20;
 
 pub(super) const DAY: &str = "day-apps";
+pub(super) const DISK: &str = "disk";
+pub(super) const DISK_APPS: &str = "disk-apps";
+
+/// The fewest rounds whose median ignores an outlier.
+const HEADLINE_ROUNDS: u32 = 3;
 
 /// A store of a million events takes longer than the scenarios allow.
 const TIMEOUT_S: u64 = 3600;
@@ -39,7 +45,16 @@ const fn step(scenario: &'static str, events: Option<u64>, rounds: u32) -> Step 
 
 /// Latencies come early, before large stores keep the disk busy.
 pub(super) const SECTIONS: &[Section] = &[
-    Section { name: "parts", heading: "Component benchmarks", source: Source::Parts },
+    Section {
+        name: "parts",
+        heading: "Component benchmarks",
+        source: Source::Parts(&["batch", "compact", "frames", "deflate"]),
+    },
+    Section {
+        name: "observers",
+        heading: "Cost by number of observers",
+        source: Source::Parts(&["live"]),
+    },
     Section {
         name: "fanout",
         heading: "Fan-out",
@@ -47,6 +62,11 @@ pub(super) const SECTIONS: &[Section] = &[
             &[step("fanout-scaling", None, 2), step("fanout-broadcast", None, 2)],
             subscribers::fan_out,
         ),
+    },
+    Section {
+        name: "churn",
+        heading: "Subscription churn",
+        source: Source::Scenarios(&[step("churn", None, 2)], subscribers::churn),
     },
     Section {
         name: "connections",
@@ -61,7 +81,7 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "publish",
         heading: "Publishing",
-        source: Source::Scenarios(&[step("publish", None, 2)], writes::publish),
+        source: Source::Scenarios(&[step("publish", None, HEADLINE_ROUNDS)], writes::publish),
     },
     Section {
         name: "transfer",
@@ -86,7 +106,7 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "apps",
         heading: "App requests",
-        source: Source::Scenarios(&[step("apps", None, 2)], queries::apps),
+        source: Source::Scenarios(&[step("apps", None, HEADLINE_ROUNDS)], queries::apps),
     },
     Section {
         name: "day",
@@ -109,7 +129,7 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "first-copy",
         heading: "Initial sync",
-        source: Source::Scenarios(&[step("first-copy", None, 1)], writes::first_copy),
+        source: Source::Scenarios(&[step("first-copy", None, HEADLINE_ROUNDS)], writes::first_copy),
     },
     Section {
         name: "sync",
@@ -122,6 +142,26 @@ pub(super) const SECTIONS: &[Section] = &[
             ],
             writes::mirroring,
         ),
+    },
+    Section {
+        name: "reconcile",
+        heading: "Reconciling a nearly full sink",
+        source: Source::Scenarios(&[step("reconcile", None, 1)], writes::reconcile),
+    },
+    Section {
+        name: "disk-apps",
+        heading: "Queries on a store larger than RAM",
+        source: Source::Scenarios(&[step(DISK_APPS, None, HEADLINE_ROUNDS)], large::apps),
+    },
+    Section {
+        name: "disk",
+        heading: "Bulk work on a store larger than RAM",
+        source: Source::Scenarios(&[step(DISK, None, 1)], large::bulk_work),
+    },
+    Section {
+        name: "growth",
+        heading: "Ingest as the store grows",
+        source: Source::Scenarios(&[step(growth::NAME, None, 1)], large::growth),
     },
     Section { name: "collecting", heading: "Collecting", source: Source::Collecting },
     Section { name: "members", heading: "Private relay logins and joins", source: Source::Members },

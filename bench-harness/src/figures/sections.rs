@@ -27,7 +27,8 @@ pub(super) enum Source {
     Scenarios(&'static [Step], MakeContent),
     Collecting,
     Members,
-    Parts,
+    /// The names of `[[bench]]` targets, which are also their placeholders in the template.
+    Parts(&'static [&'static str]),
 }
 
 impl Section {
@@ -59,7 +60,7 @@ impl Section {
             Source::Members => {
                 members::measure(launcher, &plan::members(folder, events))?;
             }
-            Source::Parts => parts::measure(folder)?,
+            Source::Parts(benchmarks) => parts::measure(folder, benchmarks)?,
         }
         Ok(())
     }
@@ -94,7 +95,7 @@ impl Section {
             }
             Source::Collecting => read_tables(folder, &[collect::REAL, collect::SIMULATED])?,
             Source::Members => read_tables(folder, &[members::NAME])?,
-            Source::Parts => parts::read(folder)?,
+            Source::Parts(benchmarks) => parts::read(folder, benchmarks)?,
         };
         let text = values.map(|values| engine::fill(template, &values));
         Ok(text.map(|text| Rendered { text, ..Rendered::default() }))
@@ -109,12 +110,19 @@ impl Section {
     }
 
     /// The template with this section new, and with the others as the present page has them.
+    /// A section that was never measured is left out.
     pub(super) fn renew(&self, present: &str, new: &Rendered) -> anyhow::Result<String> {
         let headlines = headlines::replace(headlines::find(present)?, &new.headlines);
         let mut page = engine::fill(TEMPLATE, &[("headlines", headlines)]);
         for section in plan::SECTIONS {
-            let text = if section.name == self.name { &new.text } else { section.find(present)? };
-            page = page.replacen(section.find(TEMPLATE)?, text, 1);
+            let template = section.find(TEMPLATE)?;
+            page = if section.name == self.name {
+                page.replacen(template, &new.text, 1)
+            } else if let Ok(text) = section.find(present) {
+                page.replacen(template, text, 1)
+            } else {
+                page.replacen(&format!("\n{template}"), "", 1)
+            };
         }
         Ok(page)
     }
@@ -153,9 +161,20 @@ mod tests {
     fn other_sections_stay_as_they_are() {
         for section in plan::SECTIONS {
             let text = format!("## {}\n\nnew\n", section.heading);
-            let expected = PAGE.replacen(section.find(PAGE).unwrap(), &text, 1);
+            let Ok(old) = section.find(PAGE) else { continue };
+            let expected = PAGE.replacen(old, &text, 1);
             let page = section.renew(PAGE, &Rendered { text, ..Rendered::default() }).unwrap();
             assert!(page == expected, "{}", section.name);
+        }
+    }
+
+    #[test]
+    fn absent_section_is_inserted_at_its_place() {
+        for section in plan::SECTIONS {
+            let Ok(text) = section.find(PAGE) else { continue };
+            let without = PAGE.replacen(&format!("\n{text}"), "", 1);
+            let rendered = Rendered { text: text.to_owned(), ..Rendered::default() };
+            assert!(section.renew(&without, &rendered).unwrap() == PAGE, "{}", section.name);
         }
     }
 

@@ -48,6 +48,18 @@ fn latencies(run: &Run<'_>, relays: &[&str]) -> anyhow::Result<Table> {
     Ok(table)
 }
 
+pub(super) fn churn(run: &Run<'_>) -> anyhow::Result<Content> {
+    let rows = run.rows("churn");
+    let rate = Measure::more("subscriptions/s", "figures.subscriptions_per_s");
+    let eose = Measure::milliseconds("`EOSE` p50, ms", "latencies.churn_eose.p50_us");
+    let p50 = Measure::milliseconds("delivery p50, ms", "latencies.delivery.p50_us");
+    let p99 = Measure::milliseconds("p99, ms", "latencies.delivery.p99_us");
+    Ok(Content::of([
+        ("deliveries", rows.compare(&rows.cases(), &[p50, p99])?),
+        ("subscriptions", rows.compare(&rows.cases_with(rate)?, &[rate, eose])?),
+    ]))
+}
+
 pub(super) fn connections(run: &Run<'_>) -> anyhow::Result<Content> {
     let rows = run.rows("connections");
     let measures = [

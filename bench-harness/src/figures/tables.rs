@@ -4,7 +4,7 @@ use anyhow::{Context, ensure};
 
 use super::{OURS, RELAYS};
 use crate::report::{Group, markdown};
-use crate::results::{Spread, number};
+use crate::results::{CorpusId, Spread, number};
 
 /// Which way a ratio is taken, so that above 1 zeolite is ahead.
 #[derive(Clone, Copy)]
@@ -128,8 +128,12 @@ impl<'a> Rows<'a> {
 
     /// The size of the corpus.
     pub(super) fn events(&self) -> Option<u64> {
+        self.corpus().map(|corpus| corpus.events)
+    }
+
+    pub(super) fn corpus(&self) -> Option<&'a CorpusId> {
         let mut records = self.groups.iter().flat_map(|group| &group.rows);
-        records.find_map(|row| row.corpus.as_ref()).map(|corpus| corpus.events)
+        records.find_map(|row| row.corpus.as_ref())
     }
 
     pub(super) fn rounds(&self) -> u32 {
@@ -184,6 +188,20 @@ impl<'a> Rows<'a> {
             let mut cells = vec![format!("`{case}`")];
             for measure in measures {
                 cells.extend(self.compared(case, *measure)?.cells(&self.relays()));
+            }
+            table.push(cells);
+        }
+        Ok(table)
+    }
+
+    /// One case, with a line for each relay and a column for each measure.
+    pub(super) fn by_relay(&self, case: &str, measures: &[Measure]) -> anyhow::Result<Table> {
+        let heads = ["relay"].into_iter().chain(measures.iter().map(|measure| measure.head));
+        let mut table = Table::new(heads, 1);
+        for relay in self.relays() {
+            let mut cells = vec![relay.to_owned()];
+            for measure in measures {
+                cells.push(rounded(self.value(case, relay, *measure)?));
             }
             table.push(cells);
         }

@@ -40,16 +40,7 @@ fn until_idle(rows: &Rows<'_>, case: &str, rate_head: &'static str) -> anyhow::R
         Measure::less("CPU, us/event", "figures.until_idle_cpu_us_per_event"),
         Measure { head: rate_head, ..RATE },
     ];
-    let heads = ["relay"].into_iter().chain(measures.map(|measure| measure.head));
-    let mut table = Table::new(heads, 1);
-    for relay in rows.relays() {
-        let mut cells = vec![relay.to_owned()];
-        for measure in measures {
-            cells.push(rounded(rows.value(case, relay, measure)?));
-        }
-        table.push(cells);
-    }
-    Ok(Content::of([("until idle", table)]))
+    Ok(Content::of([("until idle", rows.by_relay(case, &measures)?)]))
 }
 
 pub(super) fn ingest(run: &Run<'_>) -> anyhow::Result<Content> {
@@ -90,6 +81,35 @@ pub(super) fn mirroring(run: &Run<'_>) -> anyhow::Result<Content> {
     let mechanisms =
         [("sync-auto", "default"), ("sync", "NIP-77"), ("sync-paged", "paginated `REQ`")];
     Ok(Content::of([("mirroring", pairs(run, &mechanisms, &measures)?)]))
+}
+
+/// A line for each relay and each way in which a sink can be nearly full.
+pub(super) fn reconcile(run: &Run<'_>) -> anyhow::Result<Content> {
+    let rows = run.rows("reconcile");
+    let round_trips = Measure::less("round trips", "figures.rounds");
+    let measures = [
+        Measure::less("waiting for the relay, ms", "figures.relay_ms"),
+        Measure::less("total, ms", "figures.ms"),
+        Measure::kilobytes("kB up", "figures.sent_bytes"),
+        Measure::kilobytes("kB down", "figures.received_bytes"),
+    ];
+    let heads = ["the sink lacks", "relay", round_trips.head].into_iter();
+    let mut table = Table::new(heads.chain(measures.map(|measure| measure.head)), 2);
+    for (case, lacking) in [
+        ("identical", "nothing"),
+        ("missing-slice", "1 %, consecutive"),
+        ("missing-random", "1 %, scattered"),
+    ] {
+        for relay in rows.relays() {
+            let mut cells = vec![lacking.to_owned(), relay.to_owned()];
+            cells.push(number(rows.value(case, relay, round_trips)?, 0));
+            for measure in measures {
+                cells.push(rounded(rows.value(case, relay, measure)?));
+            }
+            table.push(cells);
+        }
+    }
+    Ok(Content::of([("sessions", table)]))
 }
 
 pub(super) fn slow_link(run: &Run<'_>) -> anyhow::Result<Content> {

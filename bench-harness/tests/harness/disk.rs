@@ -4,6 +4,7 @@ use std::fs;
 use std::process::{Command, Output};
 
 use zeolite_bench::process::MemoryLimit;
+use zeolite_bench::results::Record;
 use zeolite_testkit::{BASE, notes, skip};
 
 use crate::support::{BENCH, Rig, assert_no_stores, assert_success, built};
@@ -15,33 +16,62 @@ fn bench(rig: &Rig, args: &[&str]) -> Output {
     command.output().unwrap()
 }
 
-#[test]
-fn disk_scenario_measures_the_disk_and_every_job() {
-    if built("zeolite-mirror").is_none() {
-        return;
-    }
+/// The rows of a small run, all of which have passed. `None` if this machine cannot run it.
+fn measure(rig: &Rig, args: &[&str]) -> Option<Vec<Record>> {
+    built("zeolite-mirror")?;
     if let Err(error) = MemoryLimit::new(1 << 30) {
-        return skip(&format!("{error:#}"));
+        skip(&format!("{error:#}"));
+        return None;
     }
-    let rig = Rig::new();
-    assert_success(&bench(&rig, &["run", "disk", "--events", "2000"]));
+    assert_success(&bench(rig, &[&["run", "--events", "2000"], args].concat()));
     assert_no_stores(&rig.path("out"));
     let rows = rig.results().rows;
     for row in &rows {
         assert_eq!(row.failure(), None, "{} {}", row.report.scenario, row.report.case);
     }
-    let value = |case: &str, path: &str| {
-        rows.iter().find(|row| row.report.case == case)?.value(path)?.as_f64()
-    };
-    for case in ["mirror, from memory", "mirror", "mirror by NIP-77", "export", "duplicates", "new"]
-    {
-        assert!(value(case, "figures.events_per_s") > Some(0.0), "{case}");
+    Some(rows)
+}
+
+fn value(rows: &[Record], case: &str, path: &str) -> Option<f64> {
+    rows.iter().find(|row| row.report.case == case)?.value(path)?.as_f64()
+}
+
+#[test]
+fn disk_scenarios_measure_the_disk_and_every_job() {
+    let Some(rows) = measure(&Rig::new(), &["disk", "disk-apps"]) else { return };
+    for case in ["mirror-cached", "mirror", "nip77", "export", "duplicates", "new"] {
+        assert!(value(&rows, case, "figures.events_per_s") > Some(0.0), "{case}");
     }
-    for case in ["disk", "compact", "check"] {
-        assert!(value(case, "figures.mb_per_s") > Some(0.0), "{case}");
+    for case in ["probe", "compact", "check"] {
+        assert!(value(&rows, case, "figures.mb_per_s") > Some(0.0), "{case}");
     }
-    assert!(value("disk", "figures.read_ms") > Some(0.0));
-    assert!(value("duplicates", "latencies.ok.p99_us") > Some(0.0));
+    assert!(value(&rows, "probe", "figures.read_ms") > Some(0.0));
+    assert!(value(&rows, "duplicates", "latencies.ok.p99_us") > Some(0.0));
+    assert!(value(&rows, "feed", "latencies.eose.mean_us") > Some(0.0));
+}
+
+#[test]
+fn selected_job_runs_alone_on_a_kept_store() {
+    let rig = Rig::new();
+    let Some(rows) = measure(&rig, &["disk:export", "--stores", "stores"]) else { return };
+    let cases: Vec<&str> = rows.iter().map(|row| row.report.case.as_str()).collect();
+    assert_eq!(cases, ["probe", "export"]);
+    assert!(rig.path("stores/zeolite-network-v2-2000-0-to-90/origin.txt").exists());
+}
+
+#[test]
+fn unknown_job_is_rejected_with_the_choices() {
+    let output = bench(&Rig::new(), &["run", "disk:exprot"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("choose from probe, "));
+}
+
+#[test]
+fn growth_has_a_row_for_each_tenth() {
+    let Some(rows) = measure(&Rig::new(), &["growth"]) else { return };
+    assert_eq!(rows.len(), 10);
+    assert!(value(&rows, "2,000", "figures.stored") > Some(1_000.0));
+    assert!(value(&rows, "2,000", "figures.query_p99_ms") > Some(0.0));
 }
 
 #[test]

@@ -81,7 +81,13 @@ fn readme_has_no_figure_outside_the_tables() {
 
 #[test]
 fn page_has_the_text_of_its_template() {
-    for block in blocks(TEMPLATE).filter(|block| !block.contains('{')) {
+    // A section appears on the page once it has been measured.
+    let is_on_page =
+        |section: &&str| PAGE.contains(&format!("\n## {}\n", section.lines().next().unwrap()));
+    let mut sections = TEMPLATE.split("\n## ");
+    let mut expected = vec![sections.next().unwrap()];
+    expected.extend(sections.filter(is_on_page));
+    for block in blocks(&expected.join("\n## ")).filter(|block| !block.contains('{')) {
         assert!(blocks(PAGE).any(|own| own == block), "run `just figures`:\n{block}");
     }
     assert!(!PAGE.lines().any(|line| line.trim().starts_with('{')), "a placeholder is left");
@@ -241,5 +247,40 @@ fn value_is_called_a_median_only_with_several_rounds() {
         let apps = page.split("\n## ").find(|section| section.contains("at commit abc")).unwrap();
         assert!(apps.contains(sentence), "{apps}");
         assert_eq!(apps.contains("median"), rounds > 1, "{apps}");
+    }
+}
+
+#[test]
+fn section_from_a_plain_run_states_its_size_and_ignores_other_engines() {
+    let rig = Rig::new();
+    let mut folder = Folder::create(&rig.path("out")).unwrap();
+    folder.describe(&RunInfo { complete: true, ..RunInfo::default() }).unwrap();
+    let disk = json!({"store_mb": 900, "memory_mb": 180, "read_ms": 0.5, "mb_per_s": 250});
+    for (relay, mean_us) in [("zeolite", 2_000), ("strfry", 8_000), ("previous", 1_000)] {
+        let latencies = json!({"eose": {"mean_us": mean_us}});
+        for report in [
+            json!({"scenario": "disk-apps", "case": "probe", "figures": disk}),
+            json!({"scenario": "disk-apps", "case": "feed", "latencies": latencies}),
+        ] {
+            let row = json!({
+                "engine": {"name": relay, "version": relay, "profile": "durable"},
+                "corpus": {"shape": "classic-v2", "events": 700, "fingerprint": ""},
+                "round": 0,
+                "report": report,
+            });
+            folder.append(&serde_json::from_value(row).unwrap()).unwrap();
+        }
+    }
+    let mut figures = Command::new(BENCH);
+    figures.current_dir(root()).args(["figures", "--only", "disk-apps"]);
+    figures.arg("--docs").arg(rig.path("docs")).arg("--from").arg(rig.path("out"));
+    assert_success(&figures.output().unwrap());
+    let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
+    for expected in [
+        "geometric mean | lower | 2.00 | 8.00 | - | 4.00 | 1 |",
+        "--events 700 --corpus classic-v2 --rounds 1 --engine zeolite,strfry\n",
+        "| strfry | 900 | 180 | 0.50 | 250 |",
+    ] {
+        assert!(page.contains(expected), "{expected}");
     }
 }
