@@ -29,7 +29,7 @@ use crate::scenario::{Cache, Scenario};
 use crate::{dump, generator};
 
 /// The slowest engine known takes ten minutes for a million events.
-const FILL_MAX: Duration = Duration::from_secs(3600);
+pub(crate) const FILL_MAX: Duration = Duration::from_secs(3600);
 
 /// A commit to a large store can hold up all answers for many seconds.
 const FILL_SILENCE_S: &str = "120";
@@ -230,6 +230,19 @@ impl<'a> Bench<'a> {
         Ok(filled)
     }
 
+    /// An instance on a copy of a store that `fill` populates once, and that `suffix` names.
+    pub(crate) fn custom_instance(
+        &self,
+        installed: &'a Installed,
+        corpus: &Corpus,
+        suffix: &str,
+        fill: impl FnOnce(&Instance<'a>) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Instance<'a>> {
+        let stores = self.args.stores.as_deref().unwrap_or(self.work.path());
+        let kept = KeptStore::new(stores, installed, corpus, suffix)?;
+        self.kept_instance(&kept, installed, fill)?.copy(&self.launcher, self.work.path())
+    }
+
     /// An instance on the store of an earlier run, which is filled again if it is out of date.
     fn kept_instance(
         &self,
@@ -262,7 +275,12 @@ impl<'a> Bench<'a> {
         Ok(instance)
     }
 
-    fn import(&self, instance: &Instance<'_>, corpus: &Corpus, part: &Part) -> anyhow::Result<()> {
+    pub(crate) fn import(
+        &self,
+        instance: &Instance<'_>,
+        corpus: &Corpus,
+        part: &Part,
+    ) -> anyhow::Result<()> {
         let events = number(corpus.id.events as f64, 0);
         if corpus.over_sockets {
             ensure!(*part == WHOLE, "only a whole corpus can be published");

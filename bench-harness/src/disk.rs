@@ -5,6 +5,8 @@
 //! The store is in the results folder, which is on the disk under test. Whatever a row writes
 //! elsewhere, such as the mirror's copy, goes to the folder of corpora.
 
+mod aged;
+mod beside;
 mod probe;
 
 use std::io::{self, BufRead, BufReader, Read};
@@ -17,6 +19,7 @@ use clap::ValueEnum;
 use tempfile::TempDir;
 use zeolite_loadgen::report::Report;
 
+use self::beside::Work;
 use crate::bench::{Bench, Corpus, export_ids};
 use crate::engine::{self, Installed, Mechanism, find_program};
 use crate::generator;
@@ -45,6 +48,9 @@ const SILENCE_S: &str = "60";
 /// The row that describes the disk, the store and the memory limit.
 pub(crate) const PROBE: &str = "probe";
 
+/// The scenario whose store has been turned over by its size limit, instead of imported.
+pub(crate) const AGED: &str = "disk-aged";
+
 /// Jobs run in this order: first without the memory limit, and last if they change the store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 enum Job {
@@ -59,6 +65,12 @@ enum Job {
     Check,
     Duplicates,
     New,
+    Idle,
+    BesideMirror,
+    BesideFilteredNip77,
+    BesideBan,
+    BesideEviction,
+    BesideReindex,
 }
 
 pub(crate) fn run<'a>(
@@ -69,7 +81,13 @@ pub(crate) fn run<'a>(
 ) -> anyhow::Result<Outcome> {
     let jobs = jobs(scenario)?;
     let corpus = bench.corpus(scenario)?.context("the scenario has no corpus")?;
-    let mut store = bench.filled_instance(installed, &corpus, 0..HELD_PERCENT)?;
+    let mut store = if scenario.name == AGED {
+        bench.custom_instance(installed, &corpus, "-aged", |store| {
+            aged::fill(bench, store, &corpus)
+        })?
+    } else {
+        bench.filled_instance(installed, &corpus, 0..HELD_PERCENT)?
+    };
     let rows = Rows {
         launcher: bench.launcher.clone(),
         zeolite: engine::zeolite()?,
@@ -143,6 +161,12 @@ impl Rows {
             Job::Compact => Vec::from_iter(self.compact(store)?),
             Job::Check => Vec::from_iter(self.check(store)?),
             Job::Duplicates | Job::New => self.bulk(case, store)?,
+            Job::Idle => vec![self.beside(case, store, Work::Nothing)?],
+            Job::BesideMirror => vec![self.beside(case, store, Work::Mirror)?],
+            Job::BesideFilteredNip77 => vec![self.beside(case, store, Work::FilteredNip77)?],
+            Job::BesideBan => vec![self.beside(case, store, Work::Ban)?],
+            Job::BesideEviction => vec![self.beside(case, store, Work::Eviction)?],
+            Job::BesideReindex => vec![self.beside(case, store, Work::Reindex)?],
         })
     }
 
@@ -153,16 +177,8 @@ impl Rows {
         mechanism: Mechanism,
     ) -> anyhow::Result<Report> {
         let sink = Instance::create(&self.launcher, &self.zeolite, self.scratch.path())?;
-        let sync = self.zeolite.engine.sync_command(mechanism).context("no such sync command")?;
-        let program = find_program("zeolite-mirror").map_err(anyhow::Error::msg)?;
-        let values = [
-            ("bin", program.to_string_lossy().into_owned()),
-            ("url", source.url()),
-            ("direction", "down".to_owned()),
-        ];
         let relay = source.start()?;
-        let mut mirror =
-            sink.spawn("mirror", &sync.command, &values, Stdio::null(), Stdio::null())?;
+        let mut mirror = start_mirror(source, &sink, mechanism, &[])?;
         let start = Instant::now();
         self.wait_briefly(&mut mirror)?;
         mirror.stop();
@@ -270,6 +286,25 @@ impl Rows {
         }
         Ok(())
     }
+}
+
+/// Starts `zeolite-mirror`, with `flags` added to the sink's sync command.
+fn start_mirror(
+    source: &Instance<'_>,
+    sink: &Instance<'_>,
+    mechanism: Mechanism,
+    flags: &[&str],
+) -> anyhow::Result<Process> {
+    let sync = sink.installed.engine.sync_command(mechanism).context("no such sync command")?;
+    let program = find_program("zeolite-mirror").map_err(anyhow::Error::msg)?;
+    let values = [
+        ("bin", program.to_string_lossy().into_owned()),
+        ("url", source.url()),
+        ("direction", "down".to_owned()),
+    ];
+    let mut command = sync.command.clone();
+    command.extend(flags.iter().map(|flag| (*flag).to_owned()));
+    sink.spawn("mirror", &command, &values, Stdio::null(), Stdio::null())
 }
 
 fn count_lines(input: impl Read) -> io::Result<u64> {

@@ -33,6 +33,8 @@ const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/memory.toml"),
     include_str!("../scenarios/disk.toml"),
     include_str!("../scenarios/disk-apps.toml"),
+    include_str!("../scenarios/disk-aged.toml"),
+    include_str!("../scenarios/disk-beside.toml"),
     include_str!("../scenarios/growth.toml"),
     include_str!("../scenarios/bulk-read.toml"),
     include_str!("../scenarios/transfer.toml"),
@@ -43,7 +45,7 @@ const BUILT_IN: &[&str] = &[
 ];
 
 /// Scenarios that use zeolite's own commands and settings.
-pub(crate) const ZEOLITE_ONLY: &[&str] = &[crate::growth::NAME];
+pub(crate) const ZEOLITE_ONLY: &[&str] = &[crate::growth::NAME, crate::disk::AGED, "disk-beside"];
 
 /// Everything, but not the short runs.
 pub const ALL: &str = "all";

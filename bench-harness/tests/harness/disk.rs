@@ -60,6 +60,12 @@ fn selected_job_runs_alone_on_a_kept_store() {
 }
 
 #[test]
+fn client_is_timed_beside_each_kind_of_work() {
+    let Some(rows) = measure(&Rig::new(), &["disk-beside"]) else { return };
+    assert_eq!(rows.iter().filter(|row| row.value("figures.query_p99_ms").is_some()).count(), 6);
+}
+
+#[test]
 fn unknown_job_is_rejected_with_the_choices() {
     let output = bench(&Rig::new(), &["run", "disk:exprot"]);
     assert_eq!(output.status.code(), Some(1));
