@@ -25,7 +25,7 @@ use crate::engine::{self, Installed, Mechanism, find_program};
 use crate::generator;
 use crate::instance::{Instance, disk_bytes};
 use crate::load::{Outcome, error_row, memory_bytes};
-use crate::process::{Launcher, Process, Samples};
+use crate::process::{Launcher, Process};
 use crate::scenario::Scenario;
 
 /// How much of the corpus the store holds. The rest is published as new events.
@@ -94,6 +94,7 @@ pub(crate) fn run<'a>(
         scratch: tempfile::tempdir_in(corpus.path.parent().context("a corpus is in a folder")?)?,
         memory_bytes: memory_bytes(&store, memory_percent)?,
         corpus: corpus.clone(),
+        time_max: Duration::from_secs(scenario.timeout_s),
     };
     let mut reports = Vec::new();
     let mut is_limited = false;
@@ -137,6 +138,7 @@ struct Rows {
     scratch: TempDir,
     memory_bytes: u64,
     corpus: Corpus,
+    time_max: Duration,
 }
 
 impl Rows {
@@ -219,8 +221,7 @@ impl Rows {
         Ok(Some(row("compact", "mb_per_s", megabytes / start.elapsed().as_secs_f64())))
     }
 
-    /// Only zeolite has this command. It reports no progress, so if it is cut off, the row only has
-    /// the rate at which it read from the disk.
+    /// Only zeolite has this command. Its rate is only known at its end.
     fn check(&self, store: &Instance<'_>) -> anyhow::Result<Option<Report>> {
         if !store.installed.engine.is_zeolite() {
             return Ok(None);
@@ -228,15 +229,7 @@ impl Rows {
         let command = ["{bin}", "--config", "{config}", "check"].map(str::to_owned);
         let start = Instant::now();
         let mut check = store.spawn("check", &command, &[], Stdio::null(), Stdio::null())?;
-        let mut samples = Samples::default();
-        samples.add(check.id());
-        self.wait_briefly(&mut check)?;
-        let seconds = start.elapsed().as_secs_f64();
-        samples.add(check.id());
-        if check.exit_status().is_none() {
-            let megabytes = samples.read_bytes(0, u64::MAX) as f64 / 1e6;
-            return Ok(Some(row("check", "read_mb_per_s", megabytes / seconds)));
-        }
+        let (seconds, _) = check.finish(start, self.time_max, || {})?;
         let megabytes = store.largest_file()?.metadata()?.len() as f64 / 1e6;
         Ok(Some(row("check", "mb_per_s", megabytes / seconds)))
     }

@@ -30,7 +30,6 @@ pub(super) fn bulk_work(run: &Run<'_>) -> anyhow::Result<Content> {
     let measures = [
         RATE,
         BANDWIDTH,
-        Measure::more("MB/s read until cut off", "figures.read_mb_per_s"),
         Measure::milliseconds("other client's `OK` p50, ms", "latencies.ok.p50_us"),
         Measure::milliseconds("other client's `OK` p99, ms", "latencies.ok.p99_us"),
         Measure::milliseconds("delivery p99, ms", "latencies.delivery.p99_us"),
