@@ -48,7 +48,7 @@ impl Section {
             Source::Scenarios(steps, _) => {
                 let scenarios = plan::scenarios(steps)?;
                 let names: Vec<String> = scenarios.iter().map(|one| one.name.clone()).collect();
-                let mut common = with_relays_for(&scenarios, common);
+                let mut common = args_for(&scenarios, common);
                 common.out = Some(folder.join(self.name));
                 let out = run::measure(&scenarios, &names, events, &plan::sync_options, &common)?;
                 print!("{}", report::write(&out, &scenarios)?);
@@ -70,7 +70,7 @@ impl Section {
         let Source::Scenarios(steps, _) = self.source else { return Ok(()) };
         let Some(folder) = self.find_rows(folder, steps) else { return Ok(()) };
         let scenarios = plan::scenarios(steps)?;
-        retry::failed_scenarios(&folder, &scenarios, &with_relays_for(&scenarios, common))
+        retry::failed_scenarios(&folder, &scenarios, &args_for(&scenarios, common))
     }
 
     /// Its own folder, or else the results folder itself if that has its rows.
@@ -128,11 +128,15 @@ impl Section {
     }
 }
 
-/// nosfry has no sync command, so it is left out of mirroring.
-fn with_relays_for(scenarios: &[Scenario], common: &CommonArgs) -> CommonArgs {
+/// Chooses the relays and the corpus. nosfry has no sync command, so it is left out of mirroring.
+fn args_for(scenarios: &[Scenario], common: &CommonArgs) -> CommonArgs {
     let mut common = common.clone();
     if scenarios.iter().any(|scenario| scenario.kind == Kind::Sync) {
         common.engine.retain(|name| name != SECOND_PEER);
+    }
+    // Relays keep slightly different events of `network-v2`, which would add to the differences.
+    if scenarios.iter().any(|scenario| scenario.name == "reconcile") {
+        common.corpus = "classic-v2".to_owned();
     }
     common
 }
