@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 use std::vec;
@@ -44,6 +45,28 @@ impl Stored {
             events: vec::IntoIter::default(),
             fingerprint: Some(Fingerprint::default()),
         })
+    }
+
+    /// The events on every `step`th line of a range. The other lines are not parsed.
+    pub(crate) fn sample(
+        path: &Path,
+        lines: Range<usize>,
+        step: usize,
+    ) -> anyhow::Result<Vec<Event>> {
+        let mut file = Self::open(path)?.file;
+        let mut block = Vec::new();
+        for line in 0..lines.end {
+            if line >= lines.start && (line - lines.start).is_multiple_of(step) {
+                file.read_until(b'\n', &mut block)?;
+            } else {
+                file.skip_until(b'\n')?;
+            }
+        }
+        if block.is_empty() {
+            return Ok(Vec::new());
+        }
+        let events: anyhow::Result<_> = parse_lines(&block).into_iter().collect();
+        events.with_context(|| path.display().to_string())
     }
 
     fn read(&mut self) -> anyhow::Result<Option<Event>> {

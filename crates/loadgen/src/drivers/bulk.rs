@@ -61,13 +61,11 @@ pub(crate) fn run(target: &Target, args: &Bulk, emit: &mut dyn FnMut(Report)) {
 
 fn select(args: &Bulk) -> anyhow::Result<Vec<Event>> {
     let held = (Manifest::beside(&args.corpus)?.events * args.held / 100) as usize;
-    let corpus = Stored::open(&args.corpus)?;
-    let mut events: Vec<Event> = match args.case {
+    let mut events = match args.case {
         Case::Duplicates => {
-            let step = held.div_ceil(EVENTS_MAX).max(1);
-            corpus.take(held).step_by(step).collect::<Result<_, _>>()?
+            Stored::sample(&args.corpus, 0..held, held.div_ceil(EVENTS_MAX).max(1))?
         }
-        Case::New => corpus.skip(held).take(EVENTS_MAX).collect::<Result<_, _>>()?,
+        Case::New => Stored::sample(&args.corpus, held..held + EVENTS_MAX, 1)?,
     };
     events.retain(|event| !event.kind().is_ephemeral());
     ensure!(!events.is_empty(), "the corpus has no such events");
