@@ -33,20 +33,27 @@ pub(crate) fn id_matches(event: EventRef<'_>, preimage: &mut Vec<u8>) -> bool {
     is_hash_of(&event.id().0, &[preimage])
 }
 
-/// [`id_matches`] for each event. They were read in the [usual form](crate::compact), which has no way
-/// to write the control characters that give an event a second preimage.
-pub(crate) fn compact_ids_match(events: &[EventRef<'_>]) -> Vec<bool> {
+/// [`id_matches`] for each event.
+pub(crate) fn ids_match(events: &[EventRef<'_>]) -> Vec<bool> {
     let Some(mut lanes) = Sha256Lanes::if_needed() else {
         let mut preimage = Vec::new();
         return events.iter().map(|event| id_matches(*event, &mut preimage)).collect();
     };
     let mut longest_first: Vec<_> = (0..events.len()).collect();
     longest_first.sort_unstable_by_key(|at| Reverse(events[*at].record().len()));
+    let mut with_controls = Vec::new();
     let write = |at: usize, preimage: &mut Vec<u8>| {
-        let has_controls = push_preimage(events[at], Controls::Escaped, preimage);
-        debug_assert!(!has_controls, "the usual form has none");
+        if push_preimage(events[at], Controls::Escaped, preimage) {
+            with_controls.push(at);
+        }
     };
     let mut digests = vec![[0; 32]; events.len()];
     lanes.digest_each(longest_first, write, &mut digests);
-    events.iter().zip(digests).map(|(event, digest)| event.id().0 == digest).collect()
+    let mut matches: Vec<_> =
+        events.iter().zip(digests).map(|(event, digest)| event.id().0 == digest).collect();
+    // Control characters give an event a second preimage.
+    for at in with_controls {
+        matches[at] = matches[at] || id_matches(events[at], &mut Vec::new());
+    }
+    matches
 }

@@ -23,7 +23,7 @@ use self::content::Content;
 pub(crate) use self::tags::TagsWriter;
 pub use self::tags::{TagRef, TagStr, TagStrings, Tags};
 use crate::canonical;
-use crate::id_check::id_matches;
+use crate::id_check::{id_matches, ids_match};
 use crate::ids::{EventId, PubKey, Signature, Timestamp, decode_hex};
 use crate::kind::{Kind, KindClass};
 use crate::limits::BACKDATED_S_MAX;
@@ -51,6 +51,8 @@ pub struct EventRef<'a> {
 #[error("record is damaged: {0}")]
 pub struct RecordError(&'static str);
 
+const WRONG_ID: RecordError = RecordError("id is not the hash of the event");
+
 impl<'a> EventRef<'a> {
     /// Looks at the fixed part only. Damage further in ends the walk over the tags early; see
     /// [`EventRef::check`].
@@ -71,7 +73,18 @@ impl<'a> EventRef<'a> {
     pub fn check(self) -> Result<(), RecordError> {
         self.tags().check()?;
         let is_hash = id_matches(self, &mut Vec::new());
-        is_hash.then_some(()).ok_or(RecordError("id is not the hash of the event"))
+        is_hash.then_some(()).ok_or(WRONG_ID)
+    }
+
+    /// [`Self::check`] for each event. It is faster on CPUs without SHA instructions.
+    pub fn check_each(events: &[Self]) -> Vec<Result<(), RecordError>> {
+        let mut results: Vec<_> = events.iter().map(|event| event.tags().check()).collect();
+        let well_formed = events.iter().zip(&results).filter(|(_, result)| result.is_ok());
+        let matches = ids_match(&well_formed.map(|(event, _)| *event).collect::<Vec<_>>());
+        for (result, is_hash) in results.iter_mut().filter(|result| result.is_ok()).zip(matches) {
+            *result = is_hash.then_some(()).ok_or(WRONG_ID);
+        }
+        results
     }
 
     pub fn record(self) -> &'a [u8] {

@@ -62,7 +62,7 @@ impl UnhashedEvent {
     /// The result of [`Self::check_id`] for each event, in the same order.
     pub fn check_ids(events: Vec<Self>) -> Vec<Result<Event, EventError>> {
         let views: Vec<_> = events.iter().map(Self::view).collect();
-        let are_right = id_check::compact_ids_match(&views);
+        let are_right = id_check::ids_match(&views);
         events
             .into_iter()
             .zip(are_right)

@@ -1,7 +1,7 @@
 //! NIP-01's rules for events, and the edge cases of JSON, as data.
 
 use crate::support::{PUBKEY, event, id_of, spelled};
-use zeolite_proto::{Address, Event, EventError, EventParser, Kind, TagStr, Timestamp};
+use zeolite_proto::{Address, Event, EventError, EventParser, EventRef, Kind, TagStr, Timestamp};
 
 fn parse(json: &str) -> Result<Event, EventError> {
     EventParser::new().parse(json)
@@ -67,6 +67,24 @@ fn an_id_over_raw_control_characters_is_accepted() {
     let id = id_of(9, 1, "[]", "\"a\u{1}b\"");
     let served = spelled(&id, "9", "1", "[]", r#""a\u0001b""#);
     check_served(&served, &served);
+}
+
+#[test]
+fn records_checked_together_get_the_verdicts_of_single_checks() {
+    let raw_control = spelled(&id_of(9, 1, "[]", "\"a\u{1}b\""), "9", "1", "[]", r#""a\u0001b""#);
+    let mut records = Vec::new();
+    for json in [raw_control, event(9, 1, r#"[["t","x"]]"#, "\"y\"")] {
+        let record = parse(&json).unwrap().view().record().to_vec();
+        for at in 0..record.len() {
+            let mut changed = record.clone();
+            changed[at] ^= 1;
+            records.extend([changed, record.clone()]);
+        }
+    }
+    let events: Vec<_> = records.iter().filter_map(|record| EventRef::new(record).ok()).collect();
+    let singly: Vec<_> = events.iter().map(|event| event.check()).collect();
+    assert!(singly.iter().any(Result::is_ok) && singly.iter().any(Result::is_err));
+    assert_eq!(EventRef::check_each(&events), singly);
 }
 
 /// NIP-01: member order, white space and unknown members do not matter.
