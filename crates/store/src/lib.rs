@@ -66,6 +66,7 @@ pub use self::deletion::Tombstone;
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError, WriterError};
 pub use self::head::batch::{PendingBatch, RemovedEvent};
 pub use self::maintenance::access::private_kinds_of;
+pub use self::maintenance::check::one_pass::{StoreCheck, check_store};
 pub use self::maintenance::check::pages::{DamagedPage, check_pages};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
 pub use self::maintenance::copy::{CopyError, CopySource};
@@ -190,7 +191,10 @@ impl Store {
     /// A store of an older format is read as it is. For formats 1 to 4 that takes a walk over all
     /// events, whose index keys are then in memory.
     pub fn open_read_only(dir: &Path) -> Result<Self, OpenError> {
-        let (env, tables) = open_readable(dir)?;
+        Self::read_only(dir, open_readable(dir)?)
+    }
+
+    fn read_only(dir: &Path, (env, tables): (Env, Tables)) -> Result<Self, OpenError> {
         let options = Options::default();
         let map = Map::locate(&env, &tables)?;
         Ok(Self::assemble(

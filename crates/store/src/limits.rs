@@ -205,11 +205,26 @@ pub(crate) const REQUEST_COST_PAGES: u64 = 4;
 /// The disk time that is requested at once, in pages: 1.5 ms on such a disk.
 pub(crate) const READ_AHEAD_PAGES: u64 = 96;
 
-/// Windows of leaves that a walk has in flight, so that the disk works while the walk reads one.
-pub(crate) const READ_AHEAD_WINDOWS: usize = 2;
+/// Such bursts that one reader has in flight, so that the disk works while the reader waits for one.
+pub(crate) const BURSTS_IN_FLIGHT: usize = 2;
 
-/// A gap between two leaves that may hold only their long values: a list of 7,000 follows.
-pub(crate) const DENSE_GAP_PAGES_MAX: u64 = 64;
+/// A gap between two wanted pages that is cheaper to read than to skip.
+pub(crate) const GAP_PAGES_MAX: u64 = REQUEST_COST_PAGES - 1;
+
+/// The same between consecutive leaves. Their gaps mostly hold their long values and later leaves.
+pub(crate) const LEAF_GAP_PAGES_MAX: u64 = 4 * REQUEST_COST_PAGES;
+
+/// Leaves in a window of read-ahead: one for this many pages that the walk has read, within bounds.
+pub(crate) const WINDOW_GROWTH_DIVISOR: u64 = 8;
+pub(crate) const WINDOW_LEAVES_MIN: u64 = 24;
+pub(crate) const WINDOW_LEAVES_MAX: u64 = 1_024;
+
+/// Long values end a window early, at this many pages for each leaf. Three windows take up to 36 MiB of
+/// page cache.
+pub(crate) const WINDOW_PAGES_PER_LEAF: u64 = 3;
+
+/// Branches that are requested before a walk enters them. One has about 220 leaves of the log.
+pub(crate) const BRANCHES_AHEAD: usize = 5;
 
 /// Bytes of a long value that are read ahead. A corrupt length may claim 4 GiB.
 pub(crate) const READ_AHEAD_VALUE_BYTES_MAX: usize = 4 << 20;
@@ -223,7 +238,7 @@ pub(crate) const PREFETCHED_EVENTS_MAX: usize = 256;
 /// Ids whose events are fetched together. They come in random order, so a larger batch shares more pages.
 pub(crate) const PREFETCHED_IDS_MAX: usize = 32 * READ_BATCH_EVENTS;
 
-/// Blocks of a run that a walk requests after it has waited for one.
+/// Blocks of a run that a walk requests at a time, once it has waited for one.
 pub(crate) const PREFETCHED_BLOCKS: usize = 24;
 
 /// Reading from a page takes longer than this only if it waits for the disk.
@@ -232,8 +247,9 @@ pub(crate) const SLOW_PAGE: Duration = Duration::from_micros(30);
 /// Owners or deletion targets of one event that are preloaded: half a second of a slow disk.
 pub(crate) const PRELOADED_LOOKUPS_MAX: usize = 256;
 
-/// How far the read-ahead of a copy leads the written file. LMDB buffers 2 MiB before it writes.
-pub(crate) const COPY_LEAD_BYTES: u64 = 6 << 20;
+/// How far the read-ahead of a copy leads the written file. It exceeds a window, plus the 2 MiB that
+/// LMDB buffers before it writes.
+pub(crate) const COPY_LEAD_BYTES: u64 = 16 << 20;
 pub(crate) const COPY_LOOK_PERIOD: Duration = Duration::from_millis(1);
 
 /// Between two flushes of a copy: 2 MB at 200 MB/s.
@@ -259,8 +275,17 @@ pub(crate) const PROBLEMS_MAX: usize = 100;
 /// Entries between two reports of a check's progress: about 20 ms.
 pub(crate) const CHECK_PROGRESS_ENTRIES: u64 = 65_536;
 
-/// Pages between two reports of the check of pages: 16 MB.
-pub(crate) const CHECK_PROGRESS_PAGES: u64 = 4_096;
+/// Pages between two reports of the check of pages: 1 MB.
+pub(crate) const CHECK_PROGRESS_PAGES: u64 = 256;
+
+/// Reports by which the page check may lead the check of entries: 8 MB, which must stay cached.
+pub(crate) const CHECK_LEAD_REPORTS: usize = 8;
+
+/// Bytes of records that one thread of a check verifies: about 10 ms, or 200 times the thread's start.
+pub(crate) const CHECK_BATCH_BYTES: usize = 2 << 20;
+
+/// Batches that are being verified while the check works on an earlier one.
+pub(crate) const CHECK_BATCHES_AHEAD: usize = 2;
 
 /// Bytes that a repair writes in one commit. LMDB keeps the pages of a commit in memory.
 pub(crate) const REPAIR_BATCH_BYTES: usize = 4 << 20;

@@ -27,11 +27,12 @@ use crate::error::{Damage, OpenError, ReadError};
 use crate::head::batch::RemovedEvent;
 use crate::head::run::InRun;
 use crate::head::{Head, InHead};
+use crate::limits::READ_BATCH_EVENTS;
 use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
 use crate::tables::meta::Meta;
-use crate::tables::pins::RequestPrefix;
+use crate::tables::pins::{RequestPrefix, padded_id};
 use crate::tables::runs::{DiskRun, DiskRuns, Pieces, Seek, Walk};
 use crate::tables::tree::TreeTxn;
 use crate::work::Step;
@@ -130,10 +131,8 @@ impl<'s> Snapshot<'s> {
 
     /// Whether an event is stored whose id starts with these bytes.
     pub(crate) fn has_id_prefix(&self, prefix: &RequestPrefix) -> Result<bool, ReadError> {
-        let mut id = EventId([0; 32]);
-        id.0[..prefix.len()].copy_from_slice(prefix);
         let read = |seq| Ok(self.get(seq)?.filter(|event| event.id().0.starts_with(prefix)));
-        Ok(self.find_seq(&id, read)?.is_some())
+        Ok(self.find_seq(&padded_id(prefix), read)?.is_some())
     }
 
     /// The stored version that a newer event with this address would replace. To bound its cost, it may
@@ -192,9 +191,17 @@ impl<'s> Snapshot<'s> {
         }
         for run in &self.runs.runs {
             let mut filter = IdFilter::new(&self.inner.tables, &self.txn, run);
+            let mut likely = Vec::new();
             for (at, (id, _)) in up_to(run.newest) {
                 if found[*at].is_none() && filter.may_contain(id_head(id))? {
-                    found[*at] = self.event_of_keys(&self.keys_of_id(id, run)?, id)?;
+                    likely.push((*at, id));
+                }
+            }
+            for batch in likely.chunks(READ_BATCH_EVENTS) {
+                let keys = self.keys_of_ids(batch.iter().map(|(_, id)| *id), run)?;
+                self.touch_events(keys.iter().filter_map(|keys| keys.first()).map(IndexKey::seq));
+                for ((at, id), keys) in batch.iter().zip(keys) {
+                    found[*at] = self.event_of_keys(&keys, id)?;
                 }
             }
         }
@@ -203,14 +210,21 @@ impl<'s> Snapshot<'s> {
 
     fn keys_of_id(&self, id: &EventId, run: &DiskRun) -> Result<Vec<IndexKey>, ReadError> {
         let span = Span::of_id(id);
-        let mut keys = Vec::new();
         let mut place = None;
         Pieces::on_disk::<1>(&self.txn, [Seek { run: run.id, span: &span, place: &mut place }])?;
-        let Some(mut pieces) = place else { return Ok(keys) };
-        while let Some(piece) = pieces.next(&span.keys)? {
-            piece.push_greatest(usize::MAX, None, &mut keys);
-        }
-        Ok(keys)
+        keys_in(place, &span)
+    }
+
+    /// [`Self::keys_of_id`] for each id. Their waits for the disk overlap.
+    fn keys_of_ids<'i>(
+        &self,
+        ids: impl Iterator<Item = &'i EventId>,
+        run: &DiskRun,
+    ) -> Result<Vec<Vec<IndexKey>>, ReadError> {
+        let mut places: Vec<_> = ids.map(|id| (Span::of_id(id), None)).collect();
+        let seeks = places.iter_mut().map(|(span, place)| Seek { run: run.id, span, place });
+        Pieces::on_disk::<READ_BATCH_EVENTS>(&self.txn, seeks)?;
+        places.iter().map(|(span, place)| keys_in(*place, span)).collect()
     }
 
     fn find_in_keys<T>(
@@ -286,4 +300,13 @@ impl<'s> Snapshot<'s> {
         let in_head = self.head.runs.iter().filter(move |run| run.newest() >= oldest);
         (self.runs.since(oldest), in_head.map(|run| T::in_range(run, range)))
     }
+}
+
+fn keys_in(place: Option<Pieces<'_>>, span: &Span<'_>) -> Result<Vec<IndexKey>, ReadError> {
+    let mut keys = Vec::new();
+    let Some(mut pieces) = place else { return Ok(keys) };
+    while let Some(piece) = pieces.next(&span.keys)? {
+        piece.push_greatest(usize::MAX, None, &mut keys);
+    }
+    Ok(keys)
 }

@@ -14,7 +14,7 @@ use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use zeolite_reconcile::{Bound, SetItem, Sum};
 
 use crate::limits::{BUCKET_ITEMS_DEFAULT, CHUNK_BUCKETS, CHUNK_BUCKETS_MAX};
-use crate::tables::keys::{TIMELINE_KEY_BYTES, TimelineEntry};
+use crate::tables::keys::{FIVE_BYTES_MAX, IndexKey, Prefix, TIMELINE_KEY_BYTES, TimelineEntry};
 use crate::tables::runs::RunEntry;
 
 /// The time and id of an event, in the bytes and so in the order of the timeline.
@@ -64,6 +64,33 @@ impl ItemKey {
         time[3..].copy_from_slice(&self.0[..5]);
         SetItem { timestamp: u64::from_be_bytes(time), id: self.id().0 }
     }
+}
+
+/// Ranges, least and below, that hold the index keys of a prefix for all events between two items.
+/// The seconds at both ends are cut as far as the four bytes of id in a key tell.
+pub(crate) fn key_ranges(
+    prefix: Prefix,
+    low: &ItemKey,
+    end: Option<&ItemKey>,
+) -> impl Iterator<Item = (IndexKey, IndexKey)> {
+    // Inside a second, keys are in falling order of ids.
+    let in_second = move |time, lowest: &EventId, highest: &EventId| {
+        let least = IndexKey::new(prefix, time, highest, Seq::ZERO);
+        (least, IndexKey::new(prefix, time, lowest, Seq(FIVE_BYTES_MAX)))
+    };
+    let highest = EventId([0xff; 32]);
+    let start = low.time();
+    let (first, last) = match end {
+        Some(end) if end.time() == start => (in_second(start, &low.id(), &end.id()), None),
+        end => {
+            let last = end.map(|end| in_second(end.time(), &EventId([0; 32]), &end.id()));
+            (in_second(start, &low.id(), &highest), last)
+        }
+    };
+    let until = end.map_or(FIVE_BYTES_MAX, |end| end.time().0.saturating_sub(1));
+    let between = (start.0 < until)
+        .then(|| (prefix.bottom(Timestamp(start.0 + 1)), prefix.above(Timestamp(until))));
+    std::iter::once(first).chain(between).chain(last)
 }
 
 /// An event, as the sums need it.

@@ -70,6 +70,20 @@ pub fn free_on_disk(_: &Path) -> Option<usize> {
     None
 }
 
+/// Fills `bytes` from this offset of a file.
+#[cfg(unix)]
+pub(crate) fn read_at(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+    std::os::unix::fs::FileExt::read_exact_at(file, bytes, offset)
+}
+
+#[cfg(not(unix))]
+pub(crate) fn read_at(mut file: &File, bytes: &mut [u8], offset: u64) -> io::Result<()> {
+    use std::io::{Read, Seek, SeekFrom};
+
+    file.seek(SeekFrom::Start(offset))?;
+    file.read_exact(bytes)
+}
+
 /// Asks the system to read these parts of the mapped file in the background. A writer has no
 /// read-ahead, and would wait for one page after the other.
 pub(crate) fn prefetch<'a>(parts: impl IntoIterator<Item = &'a [u8]>) {
@@ -147,6 +161,14 @@ pub(crate) fn will_read(file: &File, bytes: Range<usize>) {
     }
     #[cfg(not(target_os = "linux"))]
     let _no_advice = (file, bytes);
+}
+
+/// Turns off the kernel's read-ahead, for a reader that calls [`will_read`] itself.
+pub(crate) fn will_read_at_random(file: &File) {
+    #[cfg(target_os = "linux")]
+    advise(file, 0, 0, libc::POSIX_FADV_RANDOM);
+    #[cfg(not(target_os = "linux"))]
+    let _no_advice = file;
 }
 
 /// Starts to write a file's changes to disk, and frees the cached pages that are written already.

@@ -1,19 +1,17 @@
-//! `check`: verifies the pages of the store, and then follows every cross reference. What it finds is
+//! `check`: verifies the pages of the store, and follows every cross reference. What it finds is
 //! printed at once, since LMDB may end the process at a damaged entry.
 
 use anyhow::Context;
 use indicatif::ProgressBar;
-use zeolite_store::{CheckProgress, CheckStep, OpenError, check_pages};
+use zeolite_store::{CheckProgress, CheckStep, OpenError, check_store};
 
-use super::store::open_to_read;
 use super::{Exit, terminal};
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::{REPAIR_ADVICE, advise};
 
 pub(crate) fn run(config: &Config) -> anyhow::Result<Exit> {
     let bar = terminal::progress_bar(Some(0), "{msg} {wide_bar} {pos}/{len} (left: {eta})");
-    let is_sound = has_sound_pages(config, &bar)
-        .and_then(|is_sound| Ok(is_sound && has_sound_entries(config, &bar)?));
+    let is_sound = is_sound(config, &bar);
     bar.finish_and_clear();
     match is_sound {
         Ok(true) => return Ok(Exit::Done),
@@ -26,27 +24,23 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<Exit> {
     Ok(Exit::Findings)
 }
 
-fn has_sound_pages(config: &Config, bar: &ProgressBar) -> anyhow::Result<bool> {
-    let damaged = check_pages(&config.db, &mut |progress| show(progress, bar));
-    let damaged = damaged.map_err(advise).context("cannot read the store")?;
-    if damaged.is_empty() {
-        return Ok(true);
-    }
-    bar.finish_and_clear();
-    damaged.iter().try_for_each(terminal::print)?;
-    terminal::print(format_args!("{:>12} problems", damaged.len()))?;
-    Ok(false)
-}
-
-fn has_sound_entries(config: &Config, bar: &ProgressBar) -> anyhow::Result<bool> {
-    let report = open_to_read(config)?.check(&mut |step| match step {
+fn is_sound(config: &Config, bar: &ProgressBar) -> anyhow::Result<bool> {
+    let mut printed = 0;
+    let check = check_store(&config.db, &mut |step| match step {
         CheckStep::Progress(progress) => show(progress, bar),
         CheckStep::Found(problem) => bar.suspend(|| {
+            printed += 1;
             // If standard output is closed, the exit code still reports the result.
             let _ = terminal::print(problem);
         }),
     });
     bar.finish_and_clear();
+    let check = check.map_err(advise).context("cannot read the store")?;
+    let Some(report) = check.entries else {
+        check.damaged_pages.iter().try_for_each(terminal::print)?;
+        terminal::print(format_args!("{:>12} problems", printed + check.damaged_pages.len()))?;
+        return Ok(false);
+    };
     match report {
         Ok(report) => {
             terminal::print(format_args!(

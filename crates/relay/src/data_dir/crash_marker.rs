@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, thread};
 
 use anyhow::Context;
-use zeolite_store::{OpenError, ReadError, Store, check_pages};
+use zeolite_store::{OpenError, ReadError, check_store};
 
 use super::{REPAIR_ADVICE, is_damage};
 use crate::system::crash;
@@ -106,9 +106,9 @@ impl Drop for CrashMarker {
 }
 
 fn first_damage(dir: &Path) -> Result<Option<String>, OpenError> {
-    if let Some(page) = check_pages(dir, &mut |_| {})?.first() {
-        return Ok(Some(page.to_string()));
-    }
-    let report = Store::open_read_only(dir)?.check(&mut |_| {})?;
+    let check = check_store(dir, &mut |_| {})?;
+    let Some(report) = check.entries.transpose()? else {
+        return Ok(check.damaged_pages.first().map(ToString::to_string));
+    };
     Ok(report.problems.first().map(ToString::to_string))
 }

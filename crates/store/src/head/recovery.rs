@@ -31,9 +31,7 @@ pub(crate) fn rebuild_head(
 ) -> Result<Head, OpenError> {
     let mut head = Head { last_seq: meta.last_seq, ..Head::default() };
     let mut chunk = Vec::with_capacity(RECOVERY_RUN_EVENTS);
-    // Scans do not read the rows of old formats, so the head stands in for them.
-    let after = if tables.rows.is_some() { Seq::ZERO } else { meta.indexed_through };
-    for entry in txn.log_after(after)? {
+    for entry in txn.log_after(tail_start(tables, meta))? {
         let (key, value) = entry?;
         let Ok(seq) = tables.log.seq_of(key) else {
             tracing::warn!(?key, "the log has a key that is no seq");
@@ -57,10 +55,16 @@ pub(crate) fn rebuild_head(
         for run in &head.runs {
             run.push_additions(keys, &options.private_kinds, |_| false, &mut tail);
         }
-        let sums = sums::table::load(tables, txn, options, meta.indexed_through, tail)?;
+        let sums = sums::table::load(tables, txn, keys, options, meta.indexed_through, tail)?;
         head.sums = Arc::new(sums);
     }
     Ok(head)
+}
+
+/// The head holds the keys of the events above this seq.
+pub(crate) fn tail_start(tables: &Tables, meta: &Meta) -> Seq {
+    // Scans do not read the rows of old formats, so the head stands in for them.
+    if tables.rows.is_some() { Seq::ZERO } else { meta.indexed_through }
 }
 
 fn push_run(keys: &KeyMaker, chunk: &mut Vec<(Seq, EventRef<'_>)>, head: &mut Head) {

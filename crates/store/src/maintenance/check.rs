@@ -6,12 +6,16 @@
 //! the way the timeline is added up and compared with the sums. The archive and its index are
 //! followed in both directions. Of all other tables the form of each entry is checked.
 
+mod gate;
 mod log;
+pub(crate) mod one_pass;
 mod other_tables;
 pub(crate) mod pages;
+mod records;
 
 use zeolite_proto::{EventId, Kind, Outcome, Seq};
 
+use self::gate::Gate;
 use crate::Store;
 use crate::error::{Damage, ReadError};
 use crate::limits::{CHECK_PROGRESS_ENTRIES, PROBLEMS_MAX};
@@ -125,6 +129,15 @@ impl Store {
     /// One read transaction is held until the end: pages freed meanwhile are not used again. It
     /// trusts LMDB's pages; [`check_pages`](crate::check_pages) checks those.
     pub fn check(&self, watch: &mut dyn FnMut(CheckStep<'_>)) -> Result<CheckReport, ReadError> {
+        self.check_behind(None, watch)
+    }
+
+    /// With a gate, it follows a page check through the log.
+    fn check_behind(
+        &self,
+        gate: Option<Gate>,
+        watch: &mut dyn FnMut(CheckStep<'_>),
+    ) -> Result<CheckReport, ReadError> {
         let snapshot = self.snapshot()?;
         let tables = &snapshot.inner.tables;
         let mut check = Check {
@@ -141,7 +154,7 @@ impl Store {
         if check.meta.indexed_through > check.meta.last_seq {
             check.add(Problem::IndexedPastLast);
         }
-        let expected = check.log()?;
+        let expected = check.log(gate)?;
         if let Some((kept, found)) = kept_sum(tables, &snapshot.txn)?.zip(expected.stored_bytes)
             && kept != found
         {

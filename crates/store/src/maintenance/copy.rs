@@ -10,7 +10,7 @@ use super::copy_ahead::copy_to_file;
 use crate::Store;
 use crate::error::OpenError;
 use crate::system::{create_private_dir, free_on_disk, private_file};
-use crate::tables::env::{DATA_FILE, Env, WriterLock, file_bytes, open_env_to_read, page_bytes};
+use crate::tables::env::{DATA_FILE, Env, WriterLock, file_bytes, open_env_to_walk, page_bytes};
 use crate::tables::map::data_file;
 
 /// Why a store could not be copied. The incomplete copy is deleted.
@@ -52,7 +52,7 @@ pub struct CopySource {
 impl CopySource {
     /// Another process may write to the store meanwhile.
     pub fn open(dir: &Path) -> Result<Self, OpenError> {
-        let env = open_env_to_read(dir)?;
+        let env = open_env_to_walk(dir)?;
         // Only the first transaction finds out that another process has the same id.
         drop(env.read_txn()?);
         Ok(Self { env, _lock: None })

@@ -64,7 +64,7 @@ impl Leader<'_> {
         // A compacting copy goes through the tables in the order of the catalog.
         let mut pages_before = 0;
         for (_, root) in self.source.catalog(*self.source.commits().first()?).ok()?.tables {
-            let mut read_ahead = self.source.read_ahead(root);
+            let mut read_ahead = self.source.read_ahead(root, &[]);
             while read_ahead.step() {
                 self.wait_until_near(pages_before + read_ahead.pages_done())?;
             }

@@ -59,6 +59,14 @@ impl Snapshot<'_> {
         self.txn.prefetch_log(seqs.collect(), usize::MAX);
     }
 
+    /// The same for up to [`READ_BATCH_EVENTS`] events, without a system call while the store is cached.
+    pub(super) fn touch_events(&self, seqs: impl Iterator<Item = Seq>) {
+        let seqs: Vec<_> = seqs.collect();
+        if seqs.len() > 1 {
+            self.txn.log_values::<READ_BATCH_EVENTS>(&seqs, self.head.last_seq);
+        }
+    }
+
     /// Brings the events with these ids into memory together.
     pub(crate) fn prefetch_by_id(&self, ids: &[EventId]) -> Result<(), ReadError> {
         let mut seqs = Vec::with_capacity(ids.len());

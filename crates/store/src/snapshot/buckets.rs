@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use rustc_hash::FxHashSet;
-use zeolite_proto::{EventId, Seq, Timestamp};
+use zeolite_proto::Seq;
 
 use super::Snapshot;
 use crate::error::ReadError;
 use crate::sums::change::Change;
 use crate::sums::table::retain;
-use crate::sums::{Bucket, ItemKey, SumItem, Sums, Tallies};
-use crate::tables::keys::{FIVE_BYTES_MAX, Group, IndexKey, Prefix, TimelineEntry};
+use crate::sums::{Bucket, ItemKey, SumItem, Sums, Tallies, key_ranges};
+use crate::tables::keys::{Group, IndexKey, TimelineEntry};
 use crate::work::Step;
 
 /// The limit for entries for which memory is reserved before they are read. A damaged table may
@@ -112,31 +112,4 @@ impl Snapshot<'_> {
         }
         Ok(keys.iter().map(IndexKey::seq).collect())
     }
-}
-
-/// Ranges, least and below, that hold the index keys of a prefix for all events between two items.
-/// The seconds at both ends are cut as far as the four bytes of id in a key tell.
-fn key_ranges(
-    prefix: Prefix,
-    low: &ItemKey,
-    end: Option<&ItemKey>,
-) -> impl Iterator<Item = (IndexKey, IndexKey)> {
-    // Inside a second, keys are in falling order of ids.
-    let in_second = move |time, lowest: &EventId, highest: &EventId| {
-        let least = IndexKey::new(prefix, time, highest, Seq::ZERO);
-        (least, IndexKey::new(prefix, time, lowest, Seq(FIVE_BYTES_MAX)))
-    };
-    let highest = EventId([0xff; 32]);
-    let start = low.time();
-    let (first, last) = match end {
-        Some(end) if end.time() == start => (in_second(start, &low.id(), &end.id()), None),
-        end => {
-            let last = end.map(|end| in_second(end.time(), &EventId([0; 32]), &end.id()));
-            (in_second(start, &low.id(), &highest), last)
-        }
-    };
-    let until = end.map_or(FIVE_BYTES_MAX, |end| end.time().0.saturating_sub(1));
-    let between = (start.0 < until)
-        .then(|| (prefix.bottom(Timestamp(start.0 + 1)), prefix.above(Timestamp(until))));
-    std::iter::once(first).chain(between).chain(last)
 }

@@ -1,17 +1,17 @@
 //! The `sums` table: the sums as they were when its events were last indexed.
 
 use heed::{RoTxn, RwTxn};
-use zeolite_proto::{Kind, Seq, Timestamp};
+use zeolite_proto::Seq;
 use zeolite_reconcile::Sum;
 
 use super::change::{Change, change_items, split_at_key};
-use super::{Bucket, BucketSize, ItemKey, SumItem, Sums, Tallies, Tally};
+use super::{Bucket, BucketSize, ItemKey, SumItem, Sums, Tallies, Tally, key_ranges};
 use crate::error::{OpenError, ReadError};
 use crate::limits::REBUILD_PROGRESS_EVENTS;
 use crate::options::Options;
 use crate::tables::Tables;
 use crate::tables::env::Env;
-use crate::tables::keys::{KeyMaker, TimelineEntry};
+use crate::tables::keys::{KeyMaker, Prefix, TimelineEntry};
 use crate::tables::meta::{self, Meta};
 use crate::tables::removed::Removed;
 use crate::tables::runs::{DiskRuns, RunEntry, Walk};
@@ -54,7 +54,7 @@ pub(crate) fn prepare(env: &Env, tables: &Tables, options: &Options) -> Result<(
     }
     let Meta { indexed_through, hash_key, .. } = Meta::read_of_any_format(tables, &txn)?;
     let keys = KeyMaker::new(hash_key, tables.format);
-    SumsTable::new(tables, &mut txn, options, indexed_through).rebuild(&keys)?;
+    SumsTable::new(tables, &mut txn, &keys, options, indexed_through).rebuild()?;
     tables.meta.put(&mut txn, meta::PRIVATE_KINDS.as_bytes(), &kinds)?;
     Ok(txn.commit()?)
 }
@@ -63,6 +63,7 @@ pub(crate) fn prepare(env: &Env, tables: &Tables, options: &Options) -> Result<(
 pub(crate) fn load(
     tables: &Tables,
     txn: &RoTxn<'_>,
+    keys: &KeyMaker,
     options: &Options,
     through: Seq,
     mut tail: Vec<Change>,
@@ -76,8 +77,9 @@ pub(crate) fn load(
     let top = top.map_or(ItemKey::LOWEST, |last| ItemKey::of_entry(&last));
     let indexed = Sums::from_buckets(buckets?, top, BucketSize::new(options.bucket_items));
     tail.sort_by(|a, b| a.key().cmp(b.key()));
+    let private_kinds = private_prefixes(keys, options);
     indexed.changed(&tail, &mut |bucket, end, out| {
-        indexed_items(tables, txn, &options.private_kinds, through, (bucket, end), out)
+        indexed_items(tables, txn, &private_kinds, through, (bucket, end), out)
     })
 }
 
@@ -85,7 +87,7 @@ pub(crate) fn load(
 pub(crate) struct SumsTable<'t, 'e> {
     tables: &'t Tables,
     txn: &'t mut RwTxn<'e>,
-    private_kinds: &'t [Kind],
+    private_kinds: Vec<Prefix>,
     size: BucketSize,
     through: Seq,
 }
@@ -95,11 +97,12 @@ impl<'t, 'e> SumsTable<'t, 'e> {
     pub(crate) fn new(
         tables: &'t Tables,
         txn: &'t mut RwTxn<'e>,
-        options: &'t Options,
+        keys: &KeyMaker,
+        options: &Options,
         through: Seq,
     ) -> Self {
         let size = BucketSize::new(options.bucket_items);
-        Self { tables, txn, private_kinds: &options.private_kinds, size, through }
+        Self { tables, txn, private_kinds: private_prefixes(keys, options), size, through }
     }
 
     /// `changes` are in the order of their keys. The timeline must hold what the table covers
@@ -138,7 +141,7 @@ impl<'t, 'e> SumsTable<'t, 'e> {
         let (mut items, mut buckets) = (Vec::new(), Vec::new());
         let range = (before, end);
         let through = self.through;
-        if indexed_items(self.tables, self.txn, self.private_kinds, through, range, &mut items)? {
+        if indexed_items(self.tables, self.txn, &self.private_kinds, through, range, &mut items)? {
             change_items(&mut items, changes);
             self.size.push_buckets(before.edge, &items, &mut buckets);
         } else {
@@ -175,20 +178,14 @@ impl<'t, 'e> SumsTable<'t, 'e> {
     }
 
     /// Makes the table again from the timeline and the index of kinds. It reads no event.
-    fn rebuild(&mut self, keys: &KeyMaker) -> Result<(), ReadError> {
+    fn rebuild(&mut self) -> Result<(), ReadError> {
         let runs = DiskRuns::read(self.tables, self.txn)?;
         let total = runs.timeline_entries();
         if total > 0 {
             tracing::info!(total, "making sums of all events, once");
         }
-        let mut private = Vec::new();
-        for prefix in self.private_kinds.iter().map(|kind| keys.kind(*kind)) {
-            let range = prefix.bottom(Timestamp(0))..prefix.above(Timestamp(u64::MAX));
-            for key in Walk::forward(self.tables, self.txn, range, runs.ids(), [].into_iter())? {
-                private.push(key?.seq());
-            }
-        }
-        private.sort_unstable();
+        let private =
+            seqs_of_kinds(self.tables, self.txn, &self.private_kinds, (&ItemKey::LOWEST, None))?;
         let mut removed = Removed::new(self.tables, self.txn);
         let (mut buckets, mut top, mut done) = (Vec::new(), ItemKey::LOWEST, 0_u64);
         for entry in on_disk(self.tables, self.txn, &ItemKey::LOWEST, None)? {
@@ -214,7 +211,7 @@ impl<'t, 'e> SumsTable<'t, 'e> {
 fn indexed_items(
     tables: &Tables,
     txn: &RoTxn<'_>,
-    private_kinds: &[Kind],
+    private_kinds: &[Prefix],
     through: Seq,
     (bucket, end): (&Bucket, Option<&ItemKey>),
     out: &mut Vec<SumItem>,
@@ -228,12 +225,14 @@ fn indexed_items(
         retain(&mut entries, |entry| Ok(!removed.contains(entry.seq())?))?;
     }
     if entries.len() as u64 != all.count {
-        retain(&mut entries, |entry| Ok(kind_of(tables, txn, entry.seq())?.is_some()))?;
+        retain(&mut entries, |entry| is_readable(tables, txn, entry.seq()))?;
     }
+    let private_seqs = match private.count {
+        0 => Vec::new(),
+        _ => seqs_of_kinds(tables, txn, private_kinds, (&bucket.edge, end))?,
+    };
     for entry in &entries {
-        let is_private = private.count != 0
-            && kind_of(tables, txn, entry.seq())?
-                .is_some_and(|kind| private_kinds.binary_search(&kind).is_ok());
+        let is_private = private_seqs.binary_search(&entry.seq()).is_ok();
         out.push(SumItem { key: ItemKey::of_entry(entry), is_private });
     }
     let private_found = out.iter().filter(|item| item.is_private).count() as u64;
@@ -262,11 +261,34 @@ fn first_entries(
     Ok(entries)
 }
 
-/// `None` if the event is not in the log or cannot be read.
-fn kind_of(tables: &Tables, txn: &RoTxn<'_>, seq: Seq) -> Result<Option<Kind>, ReadError> {
+fn private_prefixes(keys: &KeyMaker, options: &Options) -> Vec<Prefix> {
+    options.private_kinds.iter().map(|kind| keys.kind(*kind)).collect()
+}
+
+/// The sorted seqs that the index on disk has for these kinds between two items. Some of them may be
+/// removed, or lie slightly outside. The events themselves would take a disk read each.
+fn seqs_of_kinds(
+    tables: &Tables,
+    txn: &RoTxn<'_>,
+    kinds: &[Prefix],
+    (low, end): (&ItemKey, Option<&ItemKey>),
+) -> Result<Vec<Seq>, ReadError> {
+    let runs = DiskRuns::read(tables, txn)?;
+    let mut seqs = Vec::new();
+    for (least, below) in kinds.iter().flat_map(|kind| key_ranges(*kind, low, end)) {
+        for key in Walk::forward(tables, txn, least..below, runs.ids(), [].into_iter())? {
+            seqs.push(key?.seq());
+        }
+    }
+    seqs.sort_unstable();
+    Ok(seqs)
+}
+
+/// False if the event is not in the log, or is corrupt.
+fn is_readable(tables: &Tables, txn: &RoTxn<'_>, seq: Seq) -> Result<bool, ReadError> {
     match tables.event(txn, seq) {
-        Err(ReadError::Damaged { .. }) => Ok(None),
-        found => Ok(found?.map(|stored| stored.event.kind())),
+        Err(ReadError::Damaged { .. }) => Ok(false),
+        found => Ok(found?.is_some()),
     }
 }
 

@@ -10,7 +10,7 @@ mod walk;
 
 use std::borrow::Cow;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
 
@@ -18,7 +18,7 @@ pub(crate) use self::walk::{KeyRange, WalkStep};
 use super::page::{HEADER_BYTES, LONG, Node, u16_at, u64_at};
 use super::read_ahead::{Pages, ReadAhead, Subtree};
 use crate::limits::SALVAGED_BYTES_MAX;
-use crate::system::will_read;
+use crate::system::{read_at, will_read, will_read_at_random};
 
 /// The file that holds all tables.
 pub const DATA_FILE: &str = "data.mdb";
@@ -104,11 +104,17 @@ impl DataFile {
         };
         let sizes = (12..=16).rev().map(|bits| 1 << bits);
         let page_bytes = sizes.max_by_key(|size| with_number(*size)).expect("there are sizes");
-        Self::with_page_bytes(dir, page_bytes)
+        Self::new(file, page_bytes)
     }
 
+    /// For walks over trees, which do their own read-ahead.
     pub(crate) fn with_page_bytes(dir: &Path, page_bytes: usize) -> io::Result<Self> {
         let file = File::open(dir.join(DATA_FILE))?;
+        will_read_at_random(&file);
+        Self::new(file, page_bytes)
+    }
+
+    fn new(file: File, page_bytes: usize) -> io::Result<Self> {
         let pages = file.metadata()?.len().div_ceil(page_bytes as u64);
         Ok(Self { file, page_bytes, pages })
     }
@@ -127,8 +133,8 @@ impl DataFile {
         self.read(number, 0, self.page_bytes)
     }
 
-    pub(crate) fn read_ahead(&self, root: TreeRoot) -> ReadAhead<'_> {
-        ReadAhead::new(Box::new(self), root.subtree(), &[])
+    pub(crate) fn read_ahead<'a>(&'a self, root: TreeRoot, after: &'a [u8]) -> ReadAhead<'a> {
+        ReadAhead::new(Box::new(self), root.subtree(), after)
     }
 
     pub(crate) fn value<'p>(&self, node: &Node<'p>) -> Option<Cow<'p, [u8]>> {
@@ -247,11 +253,6 @@ impl Pages for &DataFile {
 /// Whether these are two commits that follow each other, as in a file with sound meta pages.
 pub(crate) fn are_consecutive(commits: &[Commit]) -> bool {
     matches!(commits, [newer, older] if newer.id - older.id <= 1)
-}
-
-fn read_at(mut file: &File, bytes: &mut [u8], at: u64) -> io::Result<()> {
-    file.seek(SeekFrom::Start(at))?;
-    file.read_exact(bytes)
 }
 
 /// A set of the pages of a file, with a bit for each.

@@ -161,14 +161,28 @@ fn format_in(env: &Env) -> Result<Option<u32>, OpenError> {
 }
 
 pub(crate) fn open_env_to_read(dir: &Path) -> Result<Env, OpenError> {
+    open_read_only(dir, EnvFlags::READ_ONLY)
+}
+
+/// For a caller that [reads ahead](super::read_ahead) in every table. The kernel's guesses would only
+/// compete with that.
+pub(crate) fn open_env_to_walk(dir: &Path) -> Result<Env, OpenError> {
+    // Elsewhere, a walk over the file cannot ask for pages in advance.
+    if !cfg!(target_os = "linux") {
+        return open_env_to_read(dir);
+    }
+    open_read_only(dir, EnvFlags::READ_ONLY | EnvFlags::NO_READ_AHEAD)
+}
+
+fn open_read_only(dir: &Path, flags: EnvFlags) -> Result<Env, OpenError> {
     if fs::metadata(dir.join(DATA_FILE)).map_or(0, |file| file.len()) == 0 {
         return Err(OpenError::Missing(dir.into()));
     }
     // Some systems have less address space than the default. With 0, LMDB maps as much as writers did,
     // or as they first tried to.
-    open_env(dir, MAP_BYTES_DEFAULT, EnvFlags::READ_ONLY)
-        .or_else(|_| open_env(dir, 0, EnvFlags::READ_ONLY))
-        .or_else(|_| open_env(dir, MAP_BYTES_FALLBACK, EnvFlags::READ_ONLY))
+    open_env(dir, MAP_BYTES_DEFAULT, flags)
+        .or_else(|_| open_env(dir, 0, flags))
+        .or_else(|_| open_env(dir, MAP_BYTES_FALLBACK, flags))
 }
 
 /// Opens what another process may be writing to, in whatever format up to today's. Creates nothing.
@@ -176,7 +190,7 @@ pub(crate) fn open_readable(dir: &Path) -> Result<(Env, Tables), OpenError> {
     existing_tables(dir, open_env_to_read(dir)?)
 }
 
-fn existing_tables(dir: &Path, env: Env) -> Result<(Env, Tables), OpenError> {
+pub(crate) fn existing_tables(dir: &Path, env: Env) -> Result<(Env, Tables), OpenError> {
     let txn = env.read_txn()?;
     let mut format = 0;
     let opened = env.open_databases_and_commit(txn, |opener, txn| {
@@ -218,7 +232,7 @@ fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenEr
     let map_bytes = map_bytes.next_multiple_of(MAP_STEP_BYTES);
     let tables_max = NAMES.len() + rows::NAMES.len();
     options.map_size(map_bytes).max_dbs(tables_max as u32).max_readers(READERS_MAX);
-    // SAFETY: the flags are those of `flags_of` or READ_ONLY; none of them (unlike NO_LOCK or
+    // SAFETY: the flags are those of `flags_of` or of a reader; none of them (unlike NO_LOCK or
     // WRITE_MAP) lets safe code break LMDB's isolation.
     unsafe { options.flags(flags) };
     // SAFETY: the files of a store directory are changed through LMDB only; `docs/internals/store-format.md`

@@ -31,6 +31,13 @@ pub(crate) fn request_prefix(id: &EventId) -> RequestPrefix {
     *id.0.first_chunk().expect("an id has 32 bytes")
 }
 
+/// An id that has the same keys in the id index as the request.
+pub(crate) fn padded_id(prefix: &RequestPrefix) -> EventId {
+    let mut id = EventId([0; 32]);
+    id.0[..prefix.len()].copy_from_slice(prefix);
+    id
+}
+
 /// An upper bound on the pins of an event: 0 unless it is a deletion request.
 pub(crate) fn target_count(event: EventRef<'_>) -> u64 {
     if event.kind() != Kind::DELETION {
@@ -113,7 +120,7 @@ impl Pin {
         Some(Self { tombstone: TombstoneRef(*tombstone), request: request.try_into().ok()? })
     }
 
-    fn key(&self) -> Vec<u8> {
+    pub(crate) fn key(&self) -> Vec<u8> {
         [&self.tombstone.0[..], &self.request].concat()
     }
 

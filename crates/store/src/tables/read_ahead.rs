@@ -5,13 +5,15 @@
 //! their long values. So both are requested before a reader gets there, wherever they lie.
 //!
 //! ```text
-//! branches --> leaves in flight --> rows whose long values are in flight --> the reader
+//! window n: the reader    window n + 1: its long values are read    window n + 2: its leaves are read
 //! ```
 //!
-//! Neighbouring pages share a request. Only a few milliseconds of disk time are in flight, so that the
-//! reads of clients never queue for long. Everything here is a hint: a corrupt page is skipped.
+//! The pages of a window are requested in file order, and neighbours share a request. Windows grow as
+//! a walk goes on, so that a long walk finds more neighbours. Everything here is a hint: a corrupt page
+//! is skipped.
 
 mod batch;
+mod requests;
 #[cfg(test)]
 mod tests;
 
@@ -20,10 +22,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 pub(crate) use self::batch::prefetch_log_rows;
+use self::requests::Requests;
 use super::page::{BRANCH, DEPTH_MAX, HEADER_BYTES, LEAF, Node, u16_at, u64_at};
 use crate::limits::{
-    DENSE_GAP_PAGES_MAX, READ_AHEAD_PAGES, READ_AHEAD_VALUE_BYTES_MAX, READ_AHEAD_WINDOWS,
-    REQUEST_COST_PAGES,
+    BRANCHES_AHEAD, GAP_PAGES_MAX, LEAF_GAP_PAGES_MAX, READ_AHEAD_VALUE_BYTES_MAX,
+    WINDOW_GROWTH_DIVISOR, WINDOW_LEAVES_MAX, WINDOW_LEAVES_MIN, WINDOW_PAGES_PER_LEAF,
 };
 
 /// Page numbers have 48 bits, so sums of them cannot overflow.
@@ -59,17 +62,23 @@ pub(crate) struct ReadAhead<'p> {
     after: &'p [u8],
     /// The rest of the tree. The next part is the last.
     unvisited: Vec<Subtree>,
-    /// Leaves that were requested together, and have not been read.
-    windows: VecDeque<Vec<u64>>,
-    /// For each row of the leaves that were read, the pages of its long value, not yet requested.
-    long_values: VecDeque<Range<u64>>,
-    is_dense: bool,
-    /// Rows that are fully requested, and that the walk has not reached.
-    rows_ahead: usize,
-    /// The part of `rows_ahead` that the last step added.
-    rows_of_step: usize,
-    /// The leaves that were read, and the pages of the long values that were requested.
+    /// Leaves that are planned or requested, and that belong to no window yet.
+    leaves: VecDeque<u64>,
+    requests: Requests,
+    /// The window after the reader's. `None` before the first row.
+    next: Option<Window>,
+    /// The rows of the reader's window that it has not reached.
+    rows_left: usize,
+    /// The planned bursts are spread evenly over the reader's window.
+    rows_per_burst: usize,
+    /// The leaves and long values of all windows up to the reader's.
     pages_done: u64,
+}
+
+#[derive(Default)]
+struct Window {
+    rows: usize,
+    pages: u64,
 }
 
 impl<'p> ReadAhead<'p> {
@@ -79,89 +88,81 @@ impl<'p> ReadAhead<'p> {
             pages,
             after,
             unvisited: Vec::from_iter(root.is_plausible().then_some(root)),
-            windows: VecDeque::new(),
-            long_values: VecDeque::new(),
-            is_dense: false,
-            rows_ahead: 0,
-            rows_of_step: 0,
+            leaves: VecDeque::new(),
+            requests: Requests::default(),
+            next: None,
+            rows_left: 0,
+            rows_per_burst: 1,
             pages_done: 0,
         }
     }
 
-    /// Call this once for each row of the walk.
+    /// Call this once before each row of the walk.
     #[inline]
     pub(crate) fn on_row(&mut self) {
-        self.rows_ahead = self.rows_ahead.saturating_sub(1);
-        if self.rows_ahead <= self.rows_of_step {
+        if self.rows_left == 0 {
             self.step();
+        } else if self.rows_left.is_multiple_of(self.rows_per_burst) {
+            self.requests.send_burst(&*self.pages);
         }
+        self.rows_left = self.rows_left.saturating_sub(1);
     }
 
     pub(crate) fn pages_done(&self) -> u64 {
         self.pages_done
     }
 
-    /// Requests some more rows. False at the end of the table.
+    /// Moves on to the next window, and requests the rest of its pages. False at the end of the table.
     pub(crate) fn step(&mut self) -> bool {
-        if self.long_values.is_empty() && !self.read_window() {
-            return false;
-        }
-        let (mut wanted, mut cost) = (Vec::new(), 0);
-        self.rows_of_step = 0;
-        while cost < READ_AHEAD_PAGES
-            && let Some(value) = self.long_values.pop_front()
-        {
-            self.rows_of_step += 1;
-            if !value.is_empty() {
-                cost += added_cost(wanted.last(), &value, gap_max(false));
-                self.pages_done += value.end - value.start;
-                wanted.push(value);
-            }
-        }
-        self.rows_ahead += self.rows_of_step;
-        coalesce(wanted, gap_max(false)).into_iter().for_each(|pages| self.pages.request(pages));
-        true
+        let window = self.next.take().unwrap_or_else(|| {
+            self.plan_leaves();
+            self.plan_window()
+        });
+        self.pages_done += window.pages;
+        self.next = Some(self.plan_window());
+        self.rows_left = window.rows;
+        self.rows_per_burst = (window.rows / (self.requests.bursts() + 1)).max(1);
+        window.pages > 0
     }
 
-    /// Reads the leaves that were requested first, and requests others. False if there are none.
-    fn read_window(&mut self) -> bool {
-        if self.windows.is_empty() {
-            self.request_window();
-        }
-        let Some(leaves) = self.windows.pop_front() else { return false };
-        for &number in &leaves {
+    /// Sends all earlier requests, and plans those for another window.
+    fn plan_window(&mut self) -> Window {
+        self.requests.send_all(&*self.pages);
+        let (mut window, mut long_values) = (Window::default(), Vec::new());
+        while window.pages < self.window_leaves() * WINDOW_PAGES_PER_LEAF
+            && let Some(number) = self.leaves.pop_front()
+        {
+            window.pages += 1;
             let page = self.pages.page(number).unwrap_or_default();
-            let rows = nodes(&page, number, LEAF).filter(|row| row.key > self.after);
-            self.long_values.extend(rows.map(|row| long_pages(&row, page.len(), usize::MAX)));
-        }
-        self.pages_done += leaves.len() as u64;
-        self.is_dense = is_dense(single_pages(&leaves).chain(self.long_values.iter().cloned()));
-        while self.windows.len() < READ_AHEAD_WINDOWS && self.request_window() {}
-        true
-    }
-
-    /// False at the end of the table.
-    fn request_window(&mut self) -> bool {
-        let gap_max = gap_max(self.is_dense);
-        let (mut wanted, mut cost) = (Vec::new(), 0);
-        while cost < READ_AHEAD_PAGES
-            && let Some(subtree) = self.unvisited.pop()
-        {
-            if subtree.depth == 1 {
-                let leaf = subtree.page..subtree.page + 1;
-                cost += added_cost(wanted.last(), &leaf, gap_max);
-                wanted.push(leaf);
-            } else {
-                cost += 1;
-                self.enter(subtree);
+            for row in nodes(&page, number, LEAF).filter(|row| row.key > self.after) {
+                let value = long_pages(&row, page.len(), usize::MAX);
+                window.rows += 1;
+                window.pages += value.end - value.start;
+                long_values.push(value);
             }
         }
-        if cost == 0 {
-            return false;
+        // The leaves go first, so that they have arrived when the next window is planned.
+        self.plan_leaves();
+        self.requests.plan(long_values, GAP_PAGES_MAX);
+        window
+    }
+
+    fn window_leaves(&self) -> u64 {
+        (self.pages_done / WINDOW_GROWTH_DIVISOR).clamp(WINDOW_LEAVES_MIN, WINDOW_LEAVES_MAX)
+    }
+
+    fn plan_leaves(&mut self) {
+        let mut leaves = Vec::new();
+        // Branches count too, since corrupt ones may never lead to a leaf.
+        for _ in self.leaves.len() as u64..self.window_leaves() {
+            match self.unvisited.pop() {
+                Some(Subtree { page, depth: 1 }) => leaves.push(page),
+                Some(branch) => self.enter(branch),
+                None => break,
+            }
         }
-        self.windows.push_back(wanted.iter().map(|leaf| leaf.start).collect());
-        coalesce(wanted, gap_max).into_iter().for_each(|pages| self.pages.request(pages));
-        true
+        self.requests.plan(single_pages(&leaves), LEAF_GAP_PAGES_MAX);
+        self.leaves.extend(leaves);
     }
 
     fn enter(&mut self, branch: Subtree) {
@@ -170,6 +171,11 @@ impl<'p> ReadAhead<'p> {
         let children = children.iter().skip(child_with(&children, self.after)).rev();
         let depth = branch.depth - 1;
         self.unvisited.extend(children.map(|child| Subtree { page: child.page_below(), depth }));
+        // The branches that follow are needed for the next windows.
+        let branches = self.unvisited.iter().rev().filter(|subtree| subtree.depth > 1);
+        for branch in branches.take(BRANCHES_AHEAD) {
+            self.pages.request(branch.page..branch.page + 1);
+        }
     }
 }
 
@@ -196,38 +202,4 @@ fn long_pages(row: &Node<'_>, page_bytes: usize, bytes_max: usize) -> Range<u64>
 
 fn single_pages(numbers: &[u64]) -> impl Iterator<Item = Range<u64>> {
     numbers.iter().map(|number| *number..number + 1)
-}
-
-/// The longest gap between two wanted pages that is read along with them. In a dense part of the file
-/// the gaps between leaves hold their long values, which are not known yet.
-fn gap_max(is_dense: bool) -> u64 {
-    if is_dense { DENSE_GAP_PAGES_MAX } else { REQUEST_COST_PAGES - 1 }
-}
-
-/// Whether at least half of the pages would be useful if these were read as a dense part of the file.
-fn is_dense(wanted: impl Iterator<Item = Range<u64>>) -> bool {
-    let total = |ranges: &[Range<u64>]| ranges.iter().map(|it| it.end - it.start).sum::<u64>();
-    let wanted: Vec<_> = wanted.filter(|pages| !pages.is_empty()).collect();
-    2 * total(&wanted) >= total(&coalesce(wanted, gap_max(true)))
-}
-
-/// The disk time, in pages, that `next` adds to a list of requests that ends with `last`.
-fn added_cost(last: Option<&Range<u64>>, next: &Range<u64>, gap_max: u64) -> u64 {
-    match last {
-        Some(last) if (last.end..=last.end + gap_max).contains(&next.start) => next.end - last.end,
-        _ => REQUEST_COST_PAGES.max(next.end - next.start),
-    }
-}
-
-/// Sorts ranges of pages, and joins those that are at most `gap_max` apart.
-fn coalesce(mut ranges: Vec<Range<u64>>, gap_max: u64) -> Vec<Range<u64>> {
-    ranges.sort_unstable_by_key(|range| range.start);
-    ranges.dedup_by(|next, last| {
-        let is_near = next.start <= last.end + gap_max;
-        if is_near {
-            last.end = last.end.max(next.end);
-        }
-        is_near
-    });
-    ranges
 }

@@ -4,7 +4,7 @@
 //! Such a request is a system call for each page, which would double the cost of a page that is in memory.
 //! The time that a batch takes tells the two cases apart without one.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::limits::{
@@ -16,8 +16,6 @@ use crate::system::prefetch;
 pub(crate) struct Residency {
     /// Rises with each slow batch, and falls with each fast one. Readers may lose each other's changes.
     score: AtomicU32,
-    /// Whether the pages of the last large batch lay close together in the file.
-    is_dense: AtomicBool,
 }
 
 impl Residency {
@@ -28,14 +26,6 @@ impl Residency {
     /// A large batch has waited. The small batches that read its pages afterwards will all be fast.
     pub(crate) fn set_cold(&self) {
         self.score.store(COLD_SCORE_MAX, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_dense(&self) -> bool {
-        self.is_dense.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_dense(&self, is_dense: bool) {
-        self.is_dense.store(is_dense, Ordering::Relaxed);
     }
 
     /// Calls `touch`, which reads from each of these parts of the map.

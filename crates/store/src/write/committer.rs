@@ -412,7 +412,8 @@ impl Committer {
     fn change_sums(&self, txn: &mut RwTxn<'_>, mut changes: Vec<Change>) -> Result<(), ReadError> {
         changes.sort_by(|a, b| a.key().cmp(b.key()));
         let (tables, options) = (&self.inner.tables, &self.inner.options);
-        SumsTable::new(tables, txn, options, self.indexed_through).change(&changes)
+        SumsTable::new(tables, txn, &self.inner.keys, options, self.indexed_through)
+            .change(&changes)
     }
 
     /// Takes from the head what is in LMDB since the commit.

@@ -40,7 +40,8 @@ impl TombstoneFilter {
         }
         let Some(next) = self.next_row else { return Ok(()) };
         let range = (Bound::Included(&next[..]), Bound::Unbounded);
-        for (at, row) in table.range(&snapshot.txn, &range)?.enumerate() {
+        let rows = snapshot.txn.with_read_ahead(*table, table.range(&snapshot.txn, &range)?);
+        for (at, row) in rows.enumerate() {
             // No look-up finds a damaged key.
             let Ok(key) = TombstoneKey::try_from(row?.0) else { continue };
             if at >= rows_max {

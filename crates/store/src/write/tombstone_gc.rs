@@ -8,7 +8,7 @@
 //! A request that is removed by its author's vanish request keeps its effect, so that the order of arrival
 //! does not matter. Its pins start a pass only when they threaten the store's free space.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Bound;
 
 use zeolite_proto::EventId;
@@ -16,7 +16,7 @@ use zeolite_proto::EventId;
 use super::draft::Draft;
 use crate::error::ReadError;
 use crate::snapshot::Snapshot;
-use crate::tables::pins::{DeadPins, Pin, RequestPrefix, request_prefix};
+use crate::tables::pins::{DeadPins, Pin, RequestPrefix, padded_id, request_prefix};
 use crate::tables::stored_bytes::DELETION_TARGET_BYTES;
 use crate::work::Step;
 
@@ -37,6 +37,9 @@ const RESERVE_PER_VANISHED_BYTE: u64 = 4;
 /// Rows that one slice reads, and requests that it looks up: about 2 ms.
 const SLICE_ROWS_MAX: usize = 4_096;
 const SLICE_LOOKUPS_MAX: usize = 512;
+
+/// The same while reads wait for the disk. A lookup takes two reads, so this is 8 ms at 16,000 IOPS.
+const COLD_SLICE_LOOKUPS_MAX: usize = 64;
 
 #[derive(Default)]
 pub(super) struct TombstoneGc {
@@ -89,16 +92,13 @@ impl TombstoneGc {
         let snapshot = draft.snapshot;
         let mut is_stored: HashMap<RequestPrefix, bool> =
             unfinished.iter().map(|id| (request_prefix(id), true)).collect();
-        let requests_max = is_stored.len() + SLICE_LOOKUPS_MAX;
-        let start = pass.next_key.clone();
-        let range = (Bound::Included(&start[..]), Bound::Unbounded);
-        for (at, row) in snapshot.inner.tables.deleted.range(&snapshot.txn, &range)?.enumerate() {
-            let (key, _) = row?;
-            if at == SLICE_ROWS_MAX || is_stored.len() == requests_max || draft.is_spent() {
-                pass.next_key = key.to_vec();
+        let slice = Slice::read(snapshot, &pass.next_key)?;
+        snapshot.prefetch_by_id(&slice.requests.iter().map(padded_id).collect::<Vec<_>>())?;
+        for pin in slice.pins {
+            if draft.is_spent() {
+                pass.next_key = pin.key();
                 return Ok(());
             }
-            let Some(pin) = Pin::from_key(key) else { continue };
             let is_live = match is_stored.get(&pin.request) {
                 Some(is_live) => *is_live,
                 None => has_request(snapshot, &pin.request)?,
@@ -108,8 +108,41 @@ impl TombstoneGc {
                 draft.remove_pin(pin);
             }
         }
-        pass.is_done = true;
+        match slice.next_key {
+            Some(key) => pass.next_key = key,
+            None => pass.is_done = true,
+        }
         Ok(())
+    }
+}
+
+/// Consecutive pins, and the requests that they belong to.
+#[derive(Default)]
+struct Slice {
+    pins: Vec<Pin>,
+    requests: HashSet<RequestPrefix>,
+    /// `None` at the end of the table.
+    next_key: Option<Vec<u8>>,
+}
+
+impl Slice {
+    fn read(snapshot: &Snapshot<'_>, start: &[u8]) -> Result<Self, ReadError> {
+        let (table, txn) = (snapshot.inner.tables.deleted, &snapshot.txn);
+        let requests_max = if txn.is_cold() { COLD_SLICE_LOOKUPS_MAX } else { SLICE_LOOKUPS_MAX };
+        let rows = table.range(txn, &(Bound::Included(start), Bound::Unbounded))?;
+        let mut slice = Self::default();
+        for (at, row) in txn.with_read_ahead(table, rows).enumerate() {
+            let (key, _) = row?;
+            if at == SLICE_ROWS_MAX || slice.requests.len() == requests_max {
+                slice.next_key = Some(key.to_vec());
+                break;
+            }
+            if let Some(pin) = Pin::from_key(key) {
+                slice.requests.insert(pin.request);
+                slice.pins.push(pin);
+            }
+        }
+        Ok(slice)
     }
 }
 

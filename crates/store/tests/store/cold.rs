@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use serde_json::Value;
-use zeolite_proto::{Seq, Timestamp};
+use zeolite_proto::{Kind, Outcome, Seq, Timestamp};
 use zeolite_store::{OldestFirst, Options, SliceBudget, Store};
 use zeolite_testkit::{Factory, id_of, skip};
 
@@ -26,17 +26,39 @@ fn major_faults() -> u64 {
 
 /// A store with these events, none of which is in the page cache.
 fn cold_store(events: &[Value]) -> TestStore {
-    let mut test = TestStore::new(Options::default());
+    let mut test =
+        TestStore::new(Options { private_kinds: vec![Kind::GIFT_WRAP], ..Options::default() });
     test.admit(events, NOW);
     test.commit_all();
     test.flush_all();
     assert_eq!(test.all(NOW).len(), events.len());
+    reopen_cold(&mut test);
+    test
+}
+
+fn reopen_cold(test: &mut TestStore) {
     test.close();
     let input = format!("if={}", test.dir().join("data.mdb").display());
     let _checked_by_the_count =
         Command::new("dd").args([&input, "iflag=nocache", "count=0"]).output();
     test.reopen();
-    test
+}
+
+/// How often `work` waits for a page that nobody has requested.
+fn waits_in(work: impl FnOnce()) -> u64 {
+    let before = major_faults();
+    work();
+    major_faults() - before
+}
+
+/// Whether reading this many events one by one waits for the disk. It leaves the store cold.
+fn has_a_disk(test: &mut TestStore, events: u64) -> bool {
+    let waits = waits_in(|| {
+        let snapshot = test.store().snapshot().expect("a snapshot");
+        (1..=events).for_each(|seq| assert!(snapshot.get(Seq(seq)).expect("a read").is_some()));
+    });
+    reopen_cold(test);
+    waits >= events / 2
 }
 
 /// How often the admission of `new` waits for the disk.
@@ -48,9 +70,8 @@ fn waits(old: &[Value], new: &[Value], is_preloaded: bool) -> u64 {
             snapshot.preload_for(event(json).view()).expect("a readable store");
         }
     }
-    let before = major_faults();
-    test.admit(new, NOW);
-    major_faults() - before
+    // One at a time, since a batch overlaps its own reads.
+    waits_in(|| new.chunks(1).for_each(|event| _ = test.admit(event, NOW)))
 }
 
 #[test]
@@ -115,4 +136,64 @@ fn bulk_readers_do_not_wait_for_each_page() {
         read.map(|_| count).expect("a timeline")
     });
     assert!(log.max(oldest_first) < one_by_one / 4, "{log}, {oldest_first}, {one_by_one} waits");
+}
+
+#[test]
+fn batch_of_duplicates_does_not_wait_for_each_page() {
+    const COUNT: u64 = 2_000;
+    let mut factory = Factory::unsigned(1);
+    let note = |at| factory.draft(0).at(at).padded_to(1_500).build();
+    let notes: Vec<_> = (0..COUNT).map(note).collect();
+    let mut test = cold_store(&notes);
+    if !has_a_disk(&mut test, 2) {
+        return skip(STAYS_IN_MEMORY);
+    }
+    // No two of them share a page.
+    let again: Vec<_> = notes.into_iter().step_by(4).collect();
+    let waits = waits_in(|| {
+        assert!(test.admit(&again, NOW).iter().all(|outcome| *outcome == Outcome::Duplicate));
+    });
+    assert!(waits < again.len() as u64 / 2, "{waits} waits");
+}
+
+#[test]
+fn flush_of_backdated_events_reads_none_of_their_neighbours() {
+    const COUNT: u64 = 600;
+    let mut factory = Factory::unsigned(1);
+    let mut wrap = |at, bytes| factory.draft(0).kind(1059).at(at).padded_to(bytes).build();
+    let old: Vec<_> = (0..COUNT).map(|at| wrap(4 * at, EVENT_BYTES)).collect();
+    let backdated: Vec<_> = (0..4 * COUNT).map(|at| wrap(at, 500)).collect();
+    let mut test = cold_store(&old);
+    if !has_a_disk(&mut test, 50) {
+        return skip(STAYS_IN_MEMORY);
+    }
+    test.admit(&backdated, NOW);
+    test.commit_all();
+    let waits = waits_in(|| test.flush_all());
+    assert!(waits < COUNT / 4, "{waits} waits");
+    test.assert_clean();
+}
+
+#[test]
+fn tombstone_collection_does_not_wait_for_each_request() {
+    const COUNT: u64 = 1_000;
+    let mut factory = Factory::unsigned(1);
+    let request = |at| {
+        let draft = factory.draft(0).kind(5).at(at).tag(&["e", &format!("{at:064x}")]);
+        draft.padded_to(EVENT_BYTES).build()
+    };
+    let mut test = cold_store(&(0..COUNT).map(request).collect::<Vec<_>>());
+    if !has_a_disk(&mut test, 50) {
+        return skip(STAYS_IN_MEMORY);
+    }
+    test.remove(&(1..=300).map(Seq).collect::<Vec<_>>());
+    test.commit_all();
+    assert!(test.admitter().has_unfinished_removals());
+    let waits = waits_in(|| {
+        while test.admitter().has_unfinished_removals() {
+            test.expire(NOW, 1);
+            test.commit_all();
+        }
+    });
+    assert!(waits < COUNT / 4, "{waits} waits");
 }

@@ -3,6 +3,7 @@
 
 mod archive;
 mod check;
+mod check_store;
 #[cfg(target_os = "linux")]
 mod cold;
 mod copies;

@@ -1,12 +1,17 @@
 //! The log, and what it requires of index and timeline.
 
-use siphasher::sip128::SipHasher13;
+use std::hash::BuildHasher;
+
+use rustc_hash::FxBuildHasher;
 use zeolite_proto::{Address, EventId, EventRef, Kind, Outcome, PubKey, Seq, Timestamp};
 use zerocopy::IntoBytes;
 
-use super::{Check, Problem};
+use super::gate::Gate;
+use super::records::{Record, for_each_record};
+use super::{Check, CheckProgress, CheckStep, Problem};
 use crate::deletion::AddressTombstone;
-use crate::error::{Damage, ReadError};
+use crate::error::ReadError;
+use crate::limits::CHECK_PROGRESS_ENTRIES;
 use crate::snapshot::Snapshot;
 use crate::tables::keys::{Family, IndexKey, TimelineEntry};
 use crate::tables::stored_bytes::event_bytes;
@@ -20,47 +25,79 @@ pub(super) struct Expected {
     pub(super) stored_bytes: Option<u64>,
 }
 
-/// Stands for a set of entries, in whatever order they were added.
+/// Stands for a set of entries, in whatever order they were added. It detects accidents, not forgery.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Fingerprint {
     pub(super) entries: u64,
-    sum: u128,
+    sum: u64,
 }
 
 impl Fingerprint {
     pub(super) fn add(&mut self, entry: &[u8]) {
         self.entries += 1;
-        self.sum = self.sum.wrapping_add(SipHasher13::new().hash(entry).as_u128());
+        self.sum = self.sum.wrapping_add(FxBuildHasher.hash_one(entry));
     }
 }
 
+/// Checks that read other events, and so must wait until all pages of the log have been checked.
+#[derive(Default)]
+struct Deferred {
+    /// The address keys of replaceable events.
+    versions: Vec<(IndexKey, Seq)>,
+    /// Events whose address has a tombstone.
+    with_tombstone: Vec<Seq>,
+}
+
 impl Check<'_, '_> {
-    pub(super) fn log(&mut self) -> Result<Expected, ReadError> {
-        let tables = self.snapshot.inner.tables;
+    pub(super) fn log(&mut self, gate: Option<Gate>) -> Result<Expected, ReadError> {
+        let snapshot = self.snapshot;
+        let log = snapshot.inner.tables.log;
         let (index, timeline) = Default::default();
         let mut expected = Expected { index, timeline, stored_bytes: Some(0) };
-        let mut versions = Vec::new();
-        self.walk(tables.log, |check, key, value| {
-            let seq = tables.log.seq_of(key)?;
-            check.report.events += 1;
-            let stored = match tables.read_event(seq, value) {
-                Ok(stored) => stored,
-                Err(source) => {
-                    expected.stored_bytes = None;
-                    check.add(Problem::Damaged { seq, source });
-                    return Ok(());
-                }
-            };
-            expected.stored_bytes =
-                expected.stored_bytes.map(|sum| sum + event_bytes(stored.event));
-            let checked = stored.verified().and_then(|event| event.check().map_err(Damage::from));
-            if let Err(source) = checked {
-                check.add(Problem::Damaged { seq, source });
+        let mut deferred = Deferred::default();
+        let mut progress =
+            CheckProgress { table: log.name, done: 0, total: log.len(&snapshot.txn)? };
+        self.walked.push(log.name);
+        for_each_record(snapshot, gate, |record| {
+            progress.done += 1;
+            if progress.done.is_multiple_of(CHECK_PROGRESS_ENTRIES) {
+                (self.watch)(CheckStep::Progress(progress));
             }
-            check.event(seq, stored.event, &mut expected, &mut versions)
+            self.record(record, &mut expected, &mut deferred)
         })?;
-        self.versions(versions)?;
+        (self.watch)(CheckStep::Progress(progress));
+        for seq in deferred.with_tombstone {
+            if let Some(event) = snapshot.get(seq)? {
+                self.decide_again(seq, event)?;
+            }
+        }
+        self.versions(deferred.versions)?;
         Ok(expected)
+    }
+
+    fn record(
+        &mut self,
+        record: Record<'_>,
+        expected: &mut Expected,
+        deferred: &mut Deferred,
+    ) -> Result<(), ReadError> {
+        match record {
+            Record::MalformedKey => self.add(Problem::Malformed("log")),
+            Record::Unreadable(seq, source) => {
+                self.report.events += 1;
+                expected.stored_bytes = None;
+                self.add(Problem::Damaged { seq, source });
+            }
+            Record::Event(seq, event, damage) => {
+                self.report.events += 1;
+                expected.stored_bytes = expected.stored_bytes.map(|sum| sum + event_bytes(event));
+                if let Some(source) = damage {
+                    self.add(Problem::Damaged { seq, source });
+                }
+                self.event(seq, event, expected, deferred)?;
+            }
+        }
+        Ok(())
     }
 
     fn event(
@@ -68,7 +105,7 @@ impl Check<'_, '_> {
         seq: Seq,
         event: EventRef<'_>,
         expected: &mut Expected,
-        versions: &mut Vec<(IndexKey, Seq)>,
+        deferred: &mut Deferred,
     ) -> Result<(), ReadError> {
         if seq > self.meta.last_seq {
             self.add(Problem::PastLast(seq));
@@ -93,10 +130,20 @@ impl Check<'_, '_> {
         // Events that the head has removed leave the log with the next commit.
         if self.snapshot.get(seq)?.is_some() {
             let address = index.iter().find(|key| Family::of(key) == Some(Family::Address));
-            versions.extend(address.map(|key| (*key, seq)));
-            self.decide_again(seq, event)?;
+            deferred.versions.extend(address.map(|key| (*key, seq)));
+            if self.has_address_tombstone(event)? {
+                deferred.with_tombstone.push(seq);
+            } else {
+                self.decide_again(seq, event)?;
+            }
         }
         Ok(())
+    }
+
+    fn has_address_tombstone(&self, event: EventRef<'_>) -> Result<bool, ReadError> {
+        let Some(address) = event.address() else { return Ok(false) };
+        let Snapshot { inner, txn, .. } = self.snapshot;
+        Ok(inner.tables.deleted_address.get(txn, &inner.keys.address_key(&address))?.is_some())
     }
 
     /// Would the admitter take this event today, were it not stored?

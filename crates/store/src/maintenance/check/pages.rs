@@ -1,19 +1,24 @@
 //! The pages of all trees, without LMDB: what it would trust, and might crash on.
 
 use std::fmt;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::Path;
+
+use zeolite_proto::Seq;
 
 use super::CheckProgress;
 use crate::error::OpenError;
 use crate::limits::{CHECK_PROGRESS_PAGES, PROBLEMS_MAX, UNWRITTEN_BYTES_MAX};
-use crate::tables::data_file::{DataFile, PageSet, TreeRoot, WalkStep, are_consecutive};
+use crate::tables::data_file::{Catalog, DataFile, PageSet, TreeRoot, WalkStep, are_consecutive};
 use crate::tables::env::open_env_to_read;
 use crate::tables::map::data_file;
 use crate::tables::page::Node;
+use crate::tables::seq_key;
 
 /// Pages 0 and 1 describe the last two commits.
 const META_PAGES: u64 = 2;
+
+const LOG: &str = "log";
 
 /// A page of the data file that is not what the page above it refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +37,7 @@ impl fmt::Display for DamagedPage {
 
 /// Finds damaged pages, at most 100, while another process may write to the store. Unlike
 /// [`Store::check`](crate::Store::check) it crashes on none, so call it first. It fails if the store is
-/// open in this process.
+/// open in this process. [`check_store`](crate::check_store) runs both checks in one pass.
 pub fn check_pages(
     dir: &Path,
     progress: &mut dyn FnMut(CheckProgress),
@@ -41,52 +46,109 @@ pub fn check_pages(
     // No page of this commit or a later one is overwritten while the transaction lives.
     let _txn = env.read_txn()?;
     let Some(file) = data_file(&env)? else { return Ok(Vec::new()) };
-    let commits = file.commits();
-    let Some(&commit) = commits.first().filter(|_| are_consecutive(&commits)) else {
-        return Ok(vec![DamagedPage { number: 0, part: "the two meta pages".to_owned() }]);
-    };
-    const CATALOG: &str = "the list of tables";
-    let catalog = match file.catalog(commit) {
-        Ok(catalog) => catalog,
-        Err(number) => return Ok(vec![DamagedPage { number, part: CATALOG.to_owned() }]),
-    };
-    let mut check = PageCheck {
-        file: &file,
-        last_page: commit.last_page,
-        // A writer may have made the file longer since it was opened.
-        seen: PageSet::new(commit.last_page.min(file.pages + UNWRITTEN_BYTES_MAX) + 1),
-        done: 0,
-        damaged: Vec::new(),
-        progress,
-    };
-    check.tree(commit.catalog, CATALOG, |_, _| true);
-    for (name, root) in &catalog.tables {
-        check.tree(*root, &format!("table {name}"), |_, _| true);
-    }
-    check.tree(commit.free_pages, "the list of free pages", |check, node| {
-        let pages = check.file.free_pages_in(node);
-        pages.is_some_and(|pages| pages.into_iter().all(|page| check.claim(page)))
-    });
-    Ok(check.damaged)
+    Ok(match PageCheck::begin(&file, progress) {
+        Ok(check) => check.finish(&mut |check| progress(check.progress())),
+        Err(damaged) => vec![damaged],
+    })
 }
 
-struct PageCheck<'a> {
+/// Is called every [`CHECK_PROGRESS_PAGES`] pages.
+type Observer<'o> = dyn FnMut(&PageCheck<'_>) + 'o;
+
+pub(super) struct PageCheck<'a> {
     file: &'a DataFile,
-    last_page: u64,
+    catalog: Catalog,
     seen: PageSet,
     /// The number of pages in `seen`.
     done: u64,
+    /// The last row of the log before which no corrupt page was found.
+    pub(super) intact_through: Seq,
     damaged: Vec<DamagedPage>,
-    progress: &'a mut dyn FnMut(CheckProgress),
 }
 
-impl PageCheck<'_> {
-    fn tree(&mut self, root: TreeRoot, part: &str, is_sound_row: fn(&mut Self, &Node<'_>) -> bool) {
+impl<'a> PageCheck<'a> {
+    /// Checks every table except the log. Fails if the tables cannot be found.
+    pub(super) fn begin(
+        file: &'a DataFile,
+        progress: &mut dyn FnMut(CheckProgress),
+    ) -> Result<Self, DamagedPage> {
+        const CATALOG: &str = "the list of tables";
+        let commits = file.commits();
+        let Some(&commit) = commits.first().filter(|_| are_consecutive(&commits)) else {
+            return Err(DamagedPage { number: 0, part: "the two meta pages".to_owned() });
+        };
+        let catalog = file.catalog(commit);
+        let mut check = Self {
+            file,
+            catalog: catalog.map_err(|number| DamagedPage { number, part: CATALOG.to_owned() })?,
+            // A writer may have made the file longer since it was opened.
+            seen: PageSet::new(commit.last_page.min(file.pages + UNWRITTEN_BYTES_MAX) + 1),
+            done: 0,
+            intact_through: Seq::ZERO,
+            damaged: Vec::new(),
+        };
+        let observe: &mut Observer<'_> = &mut |check| progress(check.progress());
+        check.tree(commit.catalog, CATALOG, observe, |_, _| true);
+        for (name, root) in check.catalog.tables.clone() {
+            if name != LOG {
+                check.tree(root, &format!("table {name}"), observe, |_, _| true);
+            }
+        }
+        Ok(check)
+    }
+
+    /// Checks the log and the free pages, and returns all corrupt pages.
+    pub(super) fn finish(mut self, observe: &mut Observer<'_>) -> Vec<DamagedPage> {
+        if let Some(log) = self.catalog.table(LOG) {
+            self.tree(log, "table log", observe, |check, row| {
+                if let Some(seq) = row.seq().filter(|_| check.is_intact()) {
+                    check.intact_through = Seq(seq);
+                }
+                true
+            });
+        }
+        let free_pages = self.catalog.commit.free_pages;
+        self.tree(free_pages, "the list of free pages", observe, |check, node| {
+            let pages = check.file.free_pages_in(node);
+            pages.is_some_and(|pages| pages.into_iter().all(|page| check.claim(page)))
+        });
+        self.damaged
+    }
+
+    /// Whether no corrupt page has been found so far.
+    pub(super) fn is_intact(&self) -> bool {
+        self.damaged.is_empty()
+    }
+
+    /// Whether LMDB can safely read the log from this row on. If not, [`Self::finish`] names the pages.
+    pub(super) fn is_log_intact_from(&self, seq: Seq) -> bool {
+        let Some(log) = self.catalog.table(LOG) else { return true };
+        let walk = self.file.walk_from(log, &seq_key(seq), &mut |step| match step {
+            WalkStep::Damaged { .. } => ControlFlow::Break(()),
+            WalkStep::Row(row) if self.value_pages(row).is_none() => ControlFlow::Break(()),
+            WalkStep::Page(_) | WalkStep::Row(_) => ControlFlow::Continue(()),
+        });
+        walk.is_continue()
+    }
+
+    pub(super) fn progress(&self) -> CheckProgress {
+        let total = self.catalog.commit.last_page.max(self.done);
+        CheckProgress { table: "pages", done: self.done, total }
+    }
+
+    fn tree(
+        &mut self,
+        root: TreeRoot,
+        part: &str,
+        observe: &mut Observer<'_>,
+        is_sound_row: fn(&mut Self, &Node<'_>) -> bool,
+    ) {
         let damaged_before = self.damaged.len();
         let mut rows = 0;
         let mut leaf = root.page;
         let file = self.file;
         let _has_found_enough = file.walk(root, &mut |step| {
+            let reports = self.done / CHECK_PROGRESS_PAGES;
             let damaged = match step {
                 WalkStep::Damaged { page, .. } => Some(page),
                 WalkStep::Page(page) => {
@@ -96,11 +158,14 @@ impl PageCheck<'_> {
                 WalkStep::Row(node) => {
                     rows += 1;
                     match node.long_page() {
-                        Some(page) if !self.claim_long_value(page, node) => Some(page),
+                        Some(page) if !self.claim_long_value(node) => Some(page),
                         _ => (!is_sound_row(self, node)).then_some(leaf),
                     }
                 }
             };
+            if self.done / CHECK_PROGRESS_PAGES > reports {
+                observe(self);
+            }
             damaged.map_or(ControlFlow::Continue(()), |page| self.add(page, part))
         });
         if self.damaged.len() == damaged_before && rows != root.rows {
@@ -119,15 +184,18 @@ impl PageCheck<'_> {
     /// False if there is no such page, or if it has a use already.
     fn claim(&mut self, page: u64) -> bool {
         self.done += 1;
-        if self.done.is_multiple_of(CHECK_PROGRESS_PAGES) {
-            let total = self.last_page.max(self.done);
-            (self.progress)(CheckProgress { table: "pages", done: self.done, total });
-        }
-        (META_PAGES..=self.last_page).contains(&page) && self.seen.insert(page)
+        (META_PAGES..=self.catalog.commit.last_page).contains(&page) && self.seen.insert(page)
     }
 
-    fn claim_long_value(&mut self, first: u64, node: &Node<'_>) -> bool {
-        let Some((pages, bytes)) = self.file.long_value_room(first) else { return false };
-        node.value_bytes() <= bytes && (first..first + pages).all(|page| self.claim(page))
+    fn claim_long_value(&mut self, row: &Node<'_>) -> bool {
+        self.value_pages(row).is_some_and(|mut pages| pages.all(|page| self.claim(page)))
+    }
+
+    /// The pages of a row's value, which are none if the leaf holds it. `None` if they are corrupt.
+    fn value_pages(&self, row: &Node<'_>) -> Option<Range<u64>> {
+        let Some(first) = row.long_page() else { return Some(0..0) };
+        let (pages, bytes) = self.file.long_value_room(first)?;
+        let is_in_file = first + pages <= self.catalog.commit.last_page.saturating_add(1);
+        (row.value_bytes() <= bytes && is_in_file).then_some(first..first + pages)
     }
 }

@@ -31,12 +31,22 @@ type Visit<'v, B> = dyn FnMut(WalkStep<'_>) -> ControlFlow<B> + 'v;
 impl DataFile {
     /// Visits the pages and rows of a tree in the order of their keys.
     pub(crate) fn walk<B>(&self, root: TreeRoot, visit: &mut Visit<'_, B>) -> ControlFlow<B> {
+        self.walk_from(root, &[], visit)
+    }
+
+    /// The same, starting with the leaf that would hold the key `from`.
+    pub(crate) fn walk_from<B>(
+        &self,
+        root: TreeRoot,
+        from: &[u8],
+        visit: &mut Visit<'_, B>,
+    ) -> ControlFlow<B> {
         if root.page == NO_PAGE {
             return ControlFlow::Continue(());
         }
-        let mut read_ahead = self.read_ahead(root);
+        let mut read_ahead = self.read_ahead(root, from);
         let everything = KeyRange { start: None, end: None };
-        self.walk_below(root.page, root.kind, everything, 0, &mut |step| {
+        self.walk_below(root.page, root.kind, everything, from, 0, &mut |step| {
             if matches!(step, WalkStep::Row(_)) {
                 read_ahead.on_row();
             }
@@ -49,6 +59,7 @@ impl DataFile {
         number: u64,
         kind: TreeKind,
         keys: KeyRange<'_>,
+        from: &[u8],
         depth: u16,
         visit: &mut Visit<'_, B>,
     ) -> ControlFlow<B> {
@@ -66,7 +77,10 @@ impl DataFile {
             // The first node of a branch stands for everything below the second, whatever its key.
             let start = if at == 0 { keys.start } else { Some(node.key) };
             let end = nodes.get(at + 1).map(|next| next.key).or(keys.end);
-            self.walk_below(node.page_below(), kind, KeyRange { start, end }, depth + 1, visit)?;
+            if end.is_none_or(|end| from <= end) {
+                let keys = KeyRange { start, end };
+                self.walk_below(node.page_below(), kind, keys, from, depth + 1, visit)?;
+            }
         }
         ControlFlow::Continue(())
     }

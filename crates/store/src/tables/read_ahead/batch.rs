@@ -1,16 +1,10 @@
 //! Fetches the pages of many events at once, level by level.
 
-use std::hint::black_box;
-use std::ops::Range;
-use std::time::Instant;
-
 use zeolite_proto::Seq;
 
-use super::{
-    Pages, Subtree, added_cost, child_with, coalesce, gap_max, is_dense, long_pages, nodes,
-    single_pages,
-};
-use crate::limits::{READ_AHEAD_PAGES, SLOW_PAGE};
+use super::requests::Requests;
+use super::{Pages, Subtree, child_with, long_pages, nodes, single_pages};
+use crate::limits::{GAP_PAGES_MAX, LEAF_GAP_PAGES_MAX};
 use crate::tables::page::{BRANCH, LEAF};
 use crate::tables::residency::Residency;
 use crate::tables::seq_key;
@@ -28,19 +22,22 @@ pub(crate) fn prefetch_log_rows(
         return;
     }
     seqs.sort_unstable();
+    let mut requests = Requests::default();
     let mut level = vec![(root.page, &seqs[..])];
     for _ in 1..root.depth {
         let branches: Vec<_> = level.iter().map(|(number, _)| *number).collect();
         if branches.len() > 1 {
-            fetch(pages, coalesce(single_pages(&branches).collect(), 0), residency);
+            requests.plan(single_pages(&branches), 0);
+            requests.complete(pages);
         }
         level = children(pages, &level);
     }
     let leaves: Vec<_> = level.iter().map(|(number, _)| *number).collect();
-    // Between the leaves of a sparse selection lie other events, however dense the file is.
-    let span = seqs.first().zip(seqs.last()).map_or(0, |(first, last)| last.0 - first.0);
-    let gap_max = gap_max(residency.is_dense() && span <= 2 * seqs.len() as u64);
-    fetch(pages, coalesce(single_pages(&leaves).collect(), gap_max), residency);
+    // Between the leaves of a sparse selection lie other events, which nobody is about to read.
+    let neighbours = seqs.array_windows().filter(|[a, b]| b.0 - a.0 <= 2).count();
+    let gap_max = if 2 * neighbours > seqs.len() { LEAF_GAP_PAGES_MAX } else { GAP_PAGES_MAX };
+    requests.plan(single_pages(&leaves), gap_max);
+    requests.complete(pages);
 
     let mut long_values = Vec::new();
     for (number, seqs) in level {
@@ -49,8 +46,11 @@ pub(crate) fn prefetch_log_rows(
         let rows = rows.filter(|row| row.seq().is_some_and(|seq| seqs.contains(&Seq(seq))));
         long_values.extend(rows.map(|row| long_pages(&row, page.len(), bytes_max)));
     }
-    residency.set_dense(is_dense(single_pages(&leaves).chain(long_values.iter().cloned())));
-    fetch(pages, coalesce(long_values, 0), residency);
+    requests.plan(long_values, 0);
+    requests.complete(pages);
+    if requests.has_waited {
+        residency.set_cold();
+    }
 }
 
 /// Divides the sorted seqs of each branch among its children.
@@ -65,22 +65,4 @@ fn children<'s>(pages: &dyn Pages, branches: &[(u64, &'s [Seq])]) -> Vec<(u64, &
         }
     }
     below
-}
-
-/// Makes the requests in bursts, and waits for the last request of each burst.
-fn fetch(pages: &dyn Pages, requests: Vec<Range<u64>>, residency: &Residency) {
-    let mut cost = 0;
-    let mut requests = requests.into_iter().peekable();
-    while let Some(request) = requests.next() {
-        cost += added_cost(None, &request, 0);
-        pages.request(request.clone());
-        if cost >= READ_AHEAD_PAGES || requests.peek().is_none() {
-            cost = 0;
-            let start = Instant::now();
-            black_box(pages.page(request.start).map(|page| page[0]));
-            if start.elapsed() >= SLOW_PAGE {
-                residency.set_cold();
-            }
-        }
-    }
 }

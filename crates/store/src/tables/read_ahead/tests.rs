@@ -107,9 +107,7 @@ fn leaves_of_a_dense_log_share_few_requests() {
 fn batch_requests_the_pages_of_its_events_and_few_others() {
     let (disk, root, needed) = log(false);
     let seqs = (1..=ROWS).step_by(61).chain([500, ROWS + 1]).map(Seq);
-    let after_a_dense_batch = Residency::default();
-    after_a_dense_batch.set_dense(true);
-    prefetch_log_rows(&disk, root, seqs.clone().collect(), usize::MAX, &after_a_dense_batch);
+    prefetch_log_rows(&disk, root, seqs.clone().collect(), usize::MAX, &Residency::default());
     let wanted = seqs.filter_map(|seq| needed.get(seq.0 as usize)).flatten().copied();
     let (wanted, requested): (BTreeSet<_>, _) = (wanted.collect(), disk.requested());
     assert!(requested.is_superset(&wanted));

@@ -51,6 +51,8 @@ struct Part<'t, T: RunEntry> {
     left: Range<usize>,
     /// The run, and the entry from which to look for its next block, if that may have more.
     next_block: Option<(u32, T)>,
+    /// The blocks after this one that have been requested from the disk.
+    blocks_ahead: usize,
 }
 
 impl<'t, T: RunEntry> Walk<'t, T> {
@@ -226,7 +228,7 @@ impl<'t, T: RunEntry> Source<'t, T> {
         let left = block.positions(&self.range);
         let has_more = if self.is_backward { left.start == 0 } else { left.end == block.len() };
         let next_block = run.filter(|_| has_more).map(|run| (run, block.first()));
-        Part { buffer: Vec::new(), untaken: 0..0, block, left, next_block }
+        Part { buffer: Vec::new(), untaken: 0..0, block, left, next_block, blocks_ahead: 0 }
     }
 
     /// Moves on to a block in which entries are left. False if there is none.
@@ -235,24 +237,31 @@ impl<'t, T: RunEntry> Source<'t, T> {
             let Some((run, from)) = part.next_block.take() else { return Ok(false) };
             let start = Instant::now();
             let Some(next) = self.next_part(run, &from)? else { return Ok(false) };
-            if next.next_block.is_some() && start.elapsed() >= SLOW_PAGE {
-                self.prefetch_beyond(run, &next.block.first())?;
+            part.blocks_ahead = part.blocks_ahead.saturating_sub(1);
+            // After its first wait for the disk, a walk keeps requesting blocks before it needs them.
+            let needs_more = match part.blocks_ahead {
+                0 => start.elapsed() >= SLOW_PAGE,
+                ahead => ahead <= PREFETCHED_BLOCKS / 2,
+            };
+            if needs_more && next.next_block.is_some() {
+                self.prefetch_beyond(run, &next.block.first(), part.blocks_ahead)?;
+                part.blocks_ahead += PREFETCHED_BLOCKS;
             }
             (part.block, part.left, part.next_block) = (next.block, next.left, next.next_block);
         }
         Ok(true)
     }
 
-    /// Starts to read the next blocks of a run. LMDB finds a block without reading it.
-    fn prefetch_beyond(&self, run: u32, from: &T) -> Result<(), heed::Error> {
+    /// Starts to read the next blocks of a run, except the first `skip`. LMDB finds a block without reading it.
+    fn prefetch_beyond(&self, run: u32, from: &T, skip: usize) -> Result<(), heed::Error> {
         let key = BlockKey::new(run, from);
         let from = Bound::Excluded(key.as_bytes());
         let rows: Vec<_> = if self.is_backward {
             let rows = self.table.rev_range(self.txn, &(Bound::Unbounded, from))?;
-            rows.take(PREFETCHED_BLOCKS).collect::<Result<_, _>>()?
+            rows.skip(skip).take(PREFETCHED_BLOCKS).collect::<Result<_, _>>()?
         } else {
             let rows = self.table.range(self.txn, &(from, Bound::Unbounded))?;
-            rows.take(PREFETCHED_BLOCKS).collect::<Result<_, _>>()?
+            rows.skip(skip).take(PREFETCHED_BLOCKS).collect::<Result<_, _>>()?
         };
         let rows = rows.into_iter().filter(|(key, _)| key.starts_with(&run.to_be_bytes()));
         let mut blocks: Vec<_> = rows.map(|(_, block)| block).collect();

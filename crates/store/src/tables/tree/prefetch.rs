@@ -38,7 +38,7 @@ impl TreeTxn<'_> {
                 && let Ok((key, _)) = row
                 && let Some((pages, root)) = self.pages().zip(self.find_root(&table))
             {
-                read_ahead.insert(ReadAhead::new(pages, root.subtree(), key)).step();
+                read_ahead.insert(ReadAhead::new(pages, root.subtree(), key)).on_row();
             }
         })
     }
