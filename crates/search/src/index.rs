@@ -3,9 +3,10 @@
 //! | | modules |
 //! |---|---|
 //! | on disk | `schema`: fields and keys; `checkpoint`: how far it is; `directory`: its files; `space`: a full disk |
-//! | writing | `indexer`: follows the log; `pace`; `removals`; `expunge`; `followers` |
+//! | writing | `indexer`: follows the log; `segments`; `builder`: one new segment; `pace`; `removals`; `expunge`; `followers` |
 //! | reading | `scan`: a `REQ`; `search`: one filter; `segment`: postings; `hits`; `rank`; `time_blocks`; `timer` |
 
+mod builder;
 mod checkpoint;
 mod directory;
 mod expunge;

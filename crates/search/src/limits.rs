@@ -140,3 +140,6 @@ pub(crate) const ANCHORS: usize = 32;
 
 /// After counting followers the indexer waits this many times as long, so it takes 1 % of a core.
 pub(crate) const RECOUNT_PAUSE_FACTOR: u32 = 100;
+
+/// After a slice of that count has read from disk, it pauses this many times as long.
+pub(crate) const DISK_PAUSE_FACTOR: u32 = 9;

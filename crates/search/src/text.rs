@@ -108,14 +108,20 @@ impl Text {
     }
 
     pub(crate) fn terms(&self) -> Terms<'_> {
-        Terms::new(&self.0)
+        Terms { rest: &self.0[1..], position: 0 }
+    }
+
+    /// The number of [terms](Self::terms): one for each unit that is not a break.
+    pub(crate) fn term_count(&self) -> usize {
+        let count = |byte| memchr::memchr_iter(byte, self.0.as_bytes()).count();
+        count(b' ') - 1 - count(BREAK as u8)
     }
 
     /// The terms that every text with this phrase has. A paired character at the end is none: the
     /// text may continue after it.
     pub(crate) fn phrase_terms(&self) -> impl Iterator<Item = (u32, &str)> {
         let is_open = self.0.trim_end().ends_with(is_paired);
-        self.terms().take(self.terms().count() - usize::from(is_open))
+        self.terms().take(self.term_count() - usize::from(is_open))
     }
 
     /// Each is a word that can be searched for.
@@ -161,16 +167,10 @@ pub(crate) struct Terms<'a> {
     position: u32,
 }
 
-impl<'a> Terms<'a> {
-    /// `units` comes from [`Text::as_str`].
-    pub(crate) fn new(units: &'a str) -> Self {
-        Self { rest: &units[1..], position: 0 }
-    }
-}
-
 impl<'a> Iterator for Terms<'a> {
     type Item = (u32, &'a str);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let text = self.rest;

@@ -1,7 +1,8 @@
 //! Counts the followers of each profile, from the follow lists in the store (NIP-02).
 //!
 //! All lists are counted again from time to time. Updating the counts would need the version that a
-//! new list has replaced, which is gone by then.
+//! new list has replaced, which is gone by then. Follow lists are a large part of a store, so a count
+//! that has to read them from disk leaves most of the disk's time to clients.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use zeolite_proto::{EventRef, Filter, TagStr, Timestamp};
 use zeolite_store::{Scan, ScanState, SliceBudget};
 
 use super::{Result, SearchIndex};
-use crate::limits::{COMMIT_PERIOD, RECOUNT_PAUSE_FACTOR, SLICE_EVENTS};
+use crate::limits::{COMMIT_PERIOD, DISK_PAUSE_FACTOR, RECOUNT_PAUSE_FACTOR, SLICE_EVENTS};
 
 pub(super) const FOLLOW_LIST: u16 = 3;
 
@@ -32,7 +33,7 @@ pub(super) fn followed_by(list: EventRef<'_>) -> impl Iterator<Item = u64> {
 #[derive(Default)]
 pub(super) struct Followers(HashMap<u64, Tally>);
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Tally {
     followers: u32,
     /// A list that repeats a key counts once.
@@ -78,19 +79,36 @@ impl FollowerCounter {
             }
             None => return Ok(false),
         };
-        while count.slice(now)? == ScanState::More {
+        loop {
+            let (slice_start, read_before) = (Instant::now(), bytes_read_from_disk());
+            let state = count.slice(now)?;
+            let slice_time = slice_start.elapsed();
+            count.spent += slice_time;
+            if state != ScanState::More {
+                break;
+            }
+            if bytes_read_from_disk() > read_before {
+                index.sleep_unless_closed(COMMIT_PERIOD.min(slice_time * DISK_PAUSE_FACTOR));
+            }
             if start.elapsed() >= COMMIT_PERIOD || index.is_closed() {
-                count.spent += start.elapsed();
+                // Until the first count is complete, the newest lists serve as a sample.
+                if self.not_before.is_none() {
+                    count.publish(index);
+                }
                 self.running = Some(count);
                 return Ok(true);
             }
         }
-        count.followers.0.retain(|_, tally| tally.followers > 0);
-        count.followers.0.shrink_to_fit();
-        index.view.lock().followers = Arc::new(count.followers);
-        self.not_before = Some(start + (count.spent + start.elapsed()) * RECOUNT_PAUSE_FACTOR);
+        count.publish(index);
+        self.not_before = Some(start + count.spent * RECOUNT_PAUSE_FACTOR);
         Ok(false)
     }
+}
+
+/// By this thread. `None` if the system does not say.
+fn bytes_read_from_disk() -> Option<u64> {
+    let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+    counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()
 }
 
 impl Count {
@@ -103,6 +121,12 @@ impl Count {
             lists: 0,
             spent: Duration::ZERO,
         }
+    }
+
+    fn publish(&self, index: &SearchIndex) {
+        let followed = self.followers.0.iter().filter(|(_, tally)| tally.followers > 0);
+        let followers = Followers(followed.map(|(person, tally)| (*person, *tally)).collect());
+        index.view.lock().followers = Arc::new(followers);
     }
 
     fn slice(&mut self, now: Timestamp) -> Result<ScanState> {

@@ -18,7 +18,7 @@ use super::expunge::Expunger;
 use super::followers::FollowerCounter;
 use super::pace::Pace;
 use super::removals::{self, Removals};
-use super::schema::{Segment, register_tokenizer, schema};
+use super::schema::{Segment, schema};
 use super::segments::add_segments;
 use super::space::{FittingMerges, drop_segment, segment_to_drop};
 use super::{DAMAGED, IndexError, Result, SearchIndex, View, catch_panic};
@@ -182,7 +182,6 @@ impl Writer {
             }
             Err(reason) => (create(index, &reason)?, Checkpoint::empty(index)),
         };
-        register_tokenizer(&files);
         let options = IndexWriterOptions::builder().num_merge_threads(1).build();
         let tantivy = files.writer_with_options(options)?;
         let mut policy = LogMergePolicy::default();

@@ -62,10 +62,10 @@ impl Rank {
         Self { coverage: Coverage::Full, score: Score::ByTime, time, seq }
     }
 
-    /// Whether it is better than any note with this text, however new.
-    pub(super) fn beats_text(&self, coverage: Coverage, bm25: f32) -> bool {
+    /// Whether it is better than any note with at most this score.
+    pub(super) fn beats(&self, coverage: Coverage, score_max: f32) -> bool {
         let Score::Note(score) = self.score else { return false };
-        (self.coverage, score) > (coverage, (bm25 * (1.0 + RECENCY_GAIN)).to_bits())
+        (self.coverage, score) > (coverage, score_max.to_bits())
     }
 }
 
@@ -164,10 +164,20 @@ impl<'a> Ranker<'a> {
             let (is_followed, followers) = (self.follows(person), self.followers.of(person));
             Score::Person { is_followed, followers, is_whole_name }
         } else {
-            let age_s = self.now.0.abs_diff(time.0) as f32;
-            Score::Note((bm25 * (1.0 + RECENCY_GAIN / (1.0 + age_s / RECENCY_HALF_S))).to_bits())
+            Score::Note((bm25 * self.recency(time)).to_bits())
         };
         Rank { coverage, score, time, seq }
+    }
+
+    /// The factor by which a note of this time gains.
+    fn recency(&self, time: Timestamp) -> f32 {
+        let age_s = self.now.0.abs_diff(time.0) as f32;
+        1.0 + RECENCY_GAIN / (1.0 + age_s / RECENCY_HALF_S)
+    }
+
+    /// The greatest such factor among the notes up to this time.
+    pub(super) fn recency_max(&self, newest: Timestamp) -> f32 {
+        self.recency(newest.min(self.now))
     }
 
     /// `None` if the event does not match the query.
@@ -177,7 +187,7 @@ impl<'a> Ranker<'a> {
         if let Some(fields) = document.fields() {
             let text = &fields.text;
             // Like the index, round the length and count a single paired character once.
-            let terms = FieldNormReader::fieldnorm_to_id(text.terms().count() as u32);
+            let terms = FieldNormReader::fieldnorm_to_id(text.term_count() as u32);
             let terms = FieldNormReader::id_to_fieldnorm(terms);
             for (at, phrase) in self.query.phrases.iter().enumerate() {
                 let max = if phrase.text.phrase_terms().next().is_some() { usize::MAX } else { 1 };

@@ -8,8 +8,7 @@ use tantivy::fieldnorm::FieldNormReader;
 use tantivy::schema::{
     FAST, Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions,
 };
-use tantivy::tokenizer::{Token, TokenStream, Tokenizer};
-use tantivy::{Index, SegmentReader, TantivyDocument, Term};
+use tantivy::{SegmentReader, TantivyDocument, Term};
 use zeolite_proto::{Kind, PubKey, Seq, TagStr};
 use zeolite_store::{RemovedBlock, Store};
 
@@ -17,7 +16,7 @@ use super::followers::short_key;
 use super::time_blocks::TimeBlocks;
 use crate::document::{Document, Fields};
 use crate::limits::{CODE_BYTES_MAX, LONG_TEXT_TERMS, PREFIX_CHARS_MAX, SHORT_POSITIONS};
-use crate::text::{Terms, Text};
+use crate::text::Text;
 
 /// Raise it when the tokeniser, the layouts of kinds or this file change what is indexed. Indexes of
 /// another version are rebuilt.
@@ -26,13 +25,14 @@ pub(super) const RULES_VERSION: u32 = 3;
 /// Terms with positions, see [`Length`].
 pub(super) const TEXT: Field = Field::from_field_id(0);
 /// Hashes of [`Key`].
-const KEYS: Field = Field::from_field_id(1);
+pub(super) const KEYS: Field = Field::from_field_id(1);
 const SEQ: Field = Field::from_field_id(2);
 const TIME: Field = Field::from_field_id(3);
 /// The [`short_key`] of the author, for profiles only.
 const PERSON: Field = Field::from_field_id(4);
 
-const TOKENIZER: &str = "terms";
+/// Only a name in the schema: the [builder](super::builder) gets texts that are already tokenised.
+pub(super) const TOKENIZER: &str = "terms";
 
 pub(super) fn schema() -> Schema {
     let indexing = TextFieldIndexing::default()
@@ -75,7 +75,7 @@ impl Length {
         if self == Self::Short { position % SHORT_POSITIONS } else { position }
     }
 
-    fn suffix(self) -> &'static str {
+    pub(super) fn suffix(self) -> &'static str {
         if self == Self::Short { "" } else { "+" }
     }
 }
@@ -106,6 +106,15 @@ impl Segment {
     }
 }
 
+/// What the index holds of one event.
+pub(super) struct Entry<'a> {
+    pub(super) text: &'a Text,
+    /// The distinct hashes of its keys.
+    pub(super) keys: Vec<u32>,
+    /// The values of the fast fields.
+    pub(super) columns: TantivyDocument,
+}
+
 /// Something that an event has or lacks.
 #[derive(Clone, Copy)]
 pub(super) enum Key<'a> {
@@ -134,10 +143,10 @@ impl KeyHasher {
     }
 
     pub(super) fn term(&self, key: Key<'_>) -> Term {
-        Term::from_field_u64(KEYS, self.hash(key))
+        Term::from_field_u64(KEYS, self.hash(key).into())
     }
 
-    fn hash(&self, key: Key<'_>) -> u64 {
+    fn hash(&self, key: Key<'_>) -> u32 {
         let (family, bytes): (u8, &[u8]) = match key {
             Key::Kind(kind) => (0, &kind.0.to_be_bytes()),
             Key::Author(author) => (1, &author.0),
@@ -153,7 +162,7 @@ impl KeyHasher {
         hasher.write(bytes);
         hasher.write_u8(family);
         // Three bytes keep the dictionary of terms small.
-        hasher.finish() >> 40
+        (hasher.finish() >> 40) as u32
     }
 
     /// Equal for the texts of one kind that differ only in case, punctuation and mentions.
@@ -165,13 +174,12 @@ impl KeyHasher {
     }
 
     /// `None` if the event is not searched.
-    pub(super) fn entry(&self, seq: Seq, document: &Document<'_>) -> Option<TantivyDocument> {
+    pub(super) fn entry<'d>(&self, seq: Seq, document: &'d Document<'_>) -> Option<Entry<'d>> {
         let event = document.event;
         let Fields { text, titles, parts, title_parts, .. } = document.fields()?;
-        let mut entry = TantivyDocument::new();
-        entry.add_text(TEXT, text.as_str());
-        entry.add_u64(SEQ, seq.0);
-        entry.add_u64(TIME, event.created_at().0);
+        let mut columns = TantivyDocument::new();
+        columns.add_u64(SEQ, seq.0);
+        columns.add_u64(TIME, event.created_at().0);
         let author = event.pubkey();
         let block = RemovedBlock::number_of(seq);
         let mut keys = vec![Key::Kind(event.kind()), Key::Author(&author), Key::Block(block)];
@@ -179,7 +187,7 @@ impl KeyHasher {
         keys.extend(text.paired_characters().map(Key::Character));
         keys.extend(parts.words().map(Key::Part));
         if event.kind() == Kind::METADATA {
-            entry.add_u64(PERSON, short_key(&author.0));
+            columns.add_u64(PERSON, short_key(&author.0));
             keys.extend(titles.iter().map(|name| Key::WholeName(name.as_str().trim())));
             let terms = titles.iter().flat_map(Text::terms);
             keys.extend(terms.flat_map(|(_, term)| name_prefixes(term)));
@@ -188,8 +196,7 @@ impl KeyHasher {
         let mut hashes: Vec<_> = keys.into_iter().map(|key| self.hash(key)).collect();
         hashes.sort_unstable();
         hashes.dedup();
-        hashes.into_iter().for_each(|hash| entry.add_u64(KEYS, hash));
-        Some(entry)
+        Some(Entry { text, keys: hashes, columns })
     }
 }
 
@@ -197,50 +204,4 @@ impl KeyHasher {
 pub(super) fn name_prefixes(term: &str) -> impl Iterator<Item = Key<'_>> {
     let characters = term.char_indices().take(PREFIX_CHARS_MAX);
     characters.map(|(at, last)| Key::NamePrefix(&term[..at + last.len_utf8()]))
-}
-
-pub(super) fn register_tokenizer(index: &Index) {
-    index.tokenizers().register(TOKENIZER, TermTokenizer::default());
-}
-
-/// Passes the terms of a [`Text`] to tantivy.
-#[derive(Clone, Default)]
-struct TermTokenizer(Token);
-
-struct TermStream<'a> {
-    terms: std::vec::IntoIter<(u32, &'a str)>,
-    length: Length,
-    token: &'a mut Token,
-}
-
-impl Tokenizer for TermTokenizer {
-    type TokenStream<'a> = TermStream<'a>;
-
-    fn token_stream<'a>(&'a mut self, units: &'a str) -> TermStream<'a> {
-        let mut terms = Vec::with_capacity(units.len() / 2);
-        terms.extend(Terms::new(units));
-        let length = Length::of(terms.len() as u32);
-        terms.iter_mut().for_each(|(at, _)| *at = length.stored_position(*at));
-        // tantivy needs rising positions.
-        terms.sort_unstable_by_key(|(at, _)| *at);
-        TermStream { terms: terms.into_iter(), length, token: &mut self.0 }
-    }
-}
-
-impl TokenStream for TermStream<'_> {
-    fn advance(&mut self) -> bool {
-        let Some((position, term)) = self.terms.next() else { return false };
-        self.token.position = position as usize;
-        code_prefix(term).unwrap_or(term).clone_into(&mut self.token.text);
-        self.token.text += self.length.suffix();
-        true
-    }
-
-    fn token(&self) -> &Token {
-        self.token
-    }
-
-    fn token_mut(&mut self) -> &mut Token {
-        self.token
-    }
 }

@@ -171,6 +171,8 @@ struct Walk<'a> {
     whole_name: SegmentPostings,
     lengths: FieldNormReader,
     times: RangeInclusive<u64>,
+    /// See [`Ranker::recency_max`].
+    recency_max: f32,
     /// The next entry to look at.
     doc: DocId,
 }
@@ -218,6 +220,7 @@ impl<'a> Walk<'a> {
             whole_name,
             lengths,
             times,
+            recency_max: ranker.recency_max(Timestamp(segment.times.max_value())),
             doc,
         })
     }
@@ -331,7 +334,8 @@ impl<'a> Walk<'a> {
             Pass::Related if related == 0 => return None,
             Pass::Related | Pass::AnyPhrase => ranker.query.coverage_of(exact, related)?,
         };
-        if threshold.is_some_and(|worst| worst.beats_text(coverage, bm25)) || self.is_ruled_out(doc)
+        if threshold.is_some_and(|worst| worst.beats(coverage, bm25 * self.recency_max))
+            || self.is_ruled_out(doc)
         {
             return None;
         }

@@ -9,9 +9,9 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use tantivy::IndexWriter;
-use tantivy::indexer::{AddOperation, SegmentWriter};
 use zeolite_proto::{Event, EventRef, Seq};
 
+use super::builder::SegmentBuilder;
 use super::indexer::check_open;
 use super::{Result, SearchIndex};
 use crate::document::Document;
@@ -111,11 +111,10 @@ fn write_segment(
     index: &SearchIndex,
     source: &Mutex<Source<'_, impl FnMut(Seq, EventRef<'_>) -> Result<bool>>>,
 ) -> Result<()> {
-    let segment = tantivy.new_segment();
-    let mut writer: Option<SegmentWriter> = None;
+    let mut builder: Option<SegmentBuilder> = None;
     let mut counted_bytes = 0;
     loop {
-        let memory_bytes = writer.as_ref().map_or(0, SegmentWriter::mem_usage);
+        let memory_bytes = builder.as_ref().map_or(0, SegmentBuilder::memory_bytes);
         let slice = {
             let mut source = source.lock();
             source.memory_bytes = source.memory_bytes + memory_bytes - counted_bytes;
@@ -124,20 +123,16 @@ fn write_segment(
         counted_bytes = memory_bytes;
         let Some(slice) = slice else { break };
         for (seq, event) in slice {
-            let entry = index.keys.entry(seq, &Document::new(event.view(), &index.kinds));
-            let Some(document) = entry else { continue };
-            let writer = match &mut writer {
-                Some(writer) => writer,
-                // The number only sets the first size of a hash table.
-                None => writer.insert(SegmentWriter::for_segment(1 << 20, segment.clone())?),
-            };
-            writer.add_document(AddOperation { opstamp: 0, document })?;
+            let document = Document::new(event.view(), &index.kinds);
+            let Some(entry) = index.keys.entry(seq, &document) else { continue };
+            match &mut builder {
+                Some(builder) => builder.add(&entry)?,
+                None => builder.insert(SegmentBuilder::new(tantivy.new_segment())?).add(&entry)?,
+            }
         }
     }
-    if let Some(writer) = writer {
-        let meta = tantivy.index().new_segment_meta(segment.id(), writer.max_doc());
-        writer.finalize()?;
-        tantivy.add_segment(meta)?;
+    if let Some(builder) = builder {
+        tantivy.add_segment(builder.finish()?)?;
     }
     Ok(())
 }

@@ -1,5 +1,7 @@
 //! Writes the units of a text, character by character.
 
+use std::hint::select_unpredictable;
+
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfkc_quick};
 
 use super::BREAK;
@@ -62,42 +64,69 @@ impl Tokeniser {
         }
     }
 
-    pub(super) fn push_str(&mut self, text: &str) {
-        if text.is_ascii() || is_nfkc_quick(text.chars()) == IsNormalized::Yes {
-            text.chars().for_each(|character| self.push(character));
-        } else {
-            // NFKC would turn emoji such as `™` into letters of the word before them.
-            let is_emoji = |one: char| Class::of(one) == Class::Emoji;
-            for piece in text.split_inclusive(is_emoji) {
-                let (before, emoji) = piece.split_at(piece.trim_end_matches(is_emoji).len());
-                self.push_normalised(before);
-                emoji.chars().for_each(|character| self.push(character));
+    /// Nothing composes across a space, so only the words that need it pass the slow normaliser.
+    pub(super) fn push_str(&mut self, mut text: &str) {
+        while !text.is_empty() && self.room() > 0 {
+            text = self.push_plain_words(text);
+            let end = text.bytes().position(|byte| byte == b' ').map_or(text.len(), |at| at + 1);
+            let (word, rest) = text.split_at(end);
+            if word.is_ascii() || is_nfkc_quick(word.chars()) == IsNormalized::Yes {
+                self.push_while_there_is_room(word.chars());
+            } else {
+                self.push_normalised(word);
             }
+            text = rest;
         }
         self.separate();
     }
 
-    /// Nothing composes across a space, so the many ASCII words of a text can skip the slow normaliser.
-    fn push_normalised(&mut self, text: &str) {
-        for word in text.split_inclusive(' ') {
-            if word.is_ascii() {
-                self.push_while_there_is_room(word.chars());
-            } else {
-                self.push_while_there_is_room(word.nfkc());
+    /// Copies the lower-case ASCII words at the start, which are units as they stand. Returns the rest.
+    fn push_plain_words<'t>(&mut self, text: &'t str) -> &'t str {
+        let mut end = 0;
+        for (at, byte) in text.bytes().take(self.room()).enumerate() {
+            // Without short circuits, which would mispredict a branch for each word.
+            let ends_word = (byte == b' ') & (1..=WORD_CHARS_MAX).contains(&(at - end));
+            if u8::from(byte.is_ascii_lowercase()) + u8::from(ends_word) == 0 {
+                break;
             }
+            end = select_unpredictable(ends_word, at + 1, end);
+        }
+        let (words, rest) = text.split_at(end);
+        if !words.is_empty() {
+            self.units += words;
+            self.previous = Previous::Other;
+        }
+        rest
+    }
+
+    fn push_normalised(&mut self, word: &str) {
+        // NFKC would turn emoji such as `™` into letters of the word before them.
+        let is_emoji = |one: char| Class::of(one) == Class::Emoji;
+        for piece in word.split_inclusive(is_emoji) {
+            let (before, emoji) = piece.split_at(piece.trim_end_matches(is_emoji).len());
+            self.push_while_there_is_room(before.nfkc());
+            self.push_while_there_is_room(emoji.chars());
         }
     }
 
     fn push_while_there_is_room(&mut self, characters: impl Iterator<Item = char>) {
         for character in characters {
-            if self.units.len() >= UNITS_BYTES_MAX && self.mode == Mode::Bounded {
+            if self.room() == 0 {
                 break;
             }
             self.push(character);
         }
     }
 
-    #[inline]
+    /// The bytes by which the units may still grow.
+    fn room(&self) -> usize {
+        match self.mode {
+            Mode::Bounded => UNITS_BYTES_MAX.saturating_sub(self.units.len()),
+            Mode::Exact => usize::MAX,
+        }
+    }
+
+    #[inline(always)]
     fn push(&mut self, character: char) {
         match character {
             'a'..='z' => self.push_letter(character, Case::Lower),
@@ -147,7 +176,7 @@ impl Tokeniser {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn push_letter(&mut self, letter: char, case: Case) {
         if self.word_chars == 0 {
             self.start = self.units.len();
@@ -260,5 +289,51 @@ impl Tokeniser {
             }
         }
         self.cuts.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::RngExt;
+    use zeolite_testkit::run_seeds;
+
+    use super::*;
+
+    #[test]
+    fn shortcuts_give_the_units_of_the_normalised_text() {
+        const PIECES: [&str; 20] = [
+            " ",
+            " ",
+            " ",
+            "a",
+            "the ",
+            "abcdefghijkl",
+            "Bob",
+            "7",
+            "|",
+            "\n",
+            "é",
+            "\u{301}",
+            "ﬁ",
+            "™",
+            "東",
+            "ｶ",
+            "\u{200d}",
+            "🇩",
+            "\u{20e3}",
+            "\u{93e}",
+        ];
+        run_seeds("shortcuts_give_the_units_of_the_normalised_text", 200, |rng| {
+            let text: String = (0..300).map(|_| PIECES[rng.random_range(0..20)]).collect();
+            let units = crate::text::Text::new(&text);
+            assert_eq!(units.term_count(), units.terms().count());
+            for mode in [Mode::Bounded, Mode::Exact] {
+                let (mut fast, mut slow) = (Tokeniser::new(mode, 0), Tokeniser::new(mode, 0));
+                fast.push_str(&text);
+                slow.push_normalised(&text);
+                slow.separate();
+                assert_eq!((fast.units, fast.parts), (slow.units, slow.parts), "{text:?}");
+            }
+        });
     }
 }

@@ -1,0 +1,56 @@
+use rand::RngExt;
+use tantivy::Index;
+use tantivy::indexer::{AddOperation, SegmentWriter};
+use tantivy::tokenizer::{PreTokenizedString, RawTokenizer, Token};
+use zeolite_testkit::run_seeds;
+
+use super::*;
+use crate::index::schema::{Length, TOKENIZER, schema};
+use crate::text::Text;
+
+fn tantivy_document(entry: &Entry<'_>) -> TantivyDocument {
+    let length = Length::of(entry.text.terms().count() as u32);
+    let tokens = entry.text.terms().map(|(position, term)| Token {
+        position: length.stored_position(position) as usize,
+        text: length.term(term).value().as_str().expect("a text").to_owned(),
+        ..Token::default()
+    });
+    let mut tokens: Vec<_> = tokens.collect();
+    tokens.sort_by_key(|token| token.position);
+    let mut document = entry.columns.clone();
+    document.add_pre_tokenized_text(TEXT, PreTokenizedString { text: String::new(), tokens });
+    entry.keys.iter().for_each(|key| document.add_u64(KEYS, (*key).into()));
+    document
+}
+
+#[test]
+fn files_are_the_same_as_from_tantivys_writer() {
+    use SegmentComponent::{FastFields, FieldNorms, Positions, Postings, Store, Terms};
+    const PIECES: [&str; 10] = [" ", " the ", ",", "a", "bc", "defghij", "7", "я", "東", "🌋"];
+
+    let index = Index::create_in_ram(schema());
+    index.tokenizers().register(TOKENIZER, RawTokenizer::default());
+    let seq = index.schema().get_field("seq").unwrap();
+    run_seeds("files_are_the_same_as_from_tantivys_writer", 20, |rng| {
+        let (ours, theirs) = (index.new_segment(), index.new_segment());
+        let mut builder = SegmentBuilder::new(ours.clone()).unwrap();
+        let mut writer = SegmentWriter::for_segment(1 << 20, theirs.clone()).unwrap();
+        for _ in 0..[1, 2, 300][rng.random_range(0..3)] {
+            let pieces = if rng.random_ratio(1, 50) { 2_000 } else { 1 << rng.random_range(0..7) };
+            let text: String = (1..pieces).map(|_| PIECES[rng.random_range(0..10)]).collect();
+            let mut columns = TantivyDocument::new();
+            columns.add_u64(seq, rng.random());
+            let keys = vec![0, rng.random_range(1..50), rng.random_range(50..1 << 24)];
+            let entry = Entry { text: &Text::new(&text), keys, columns };
+            builder.add(&entry).unwrap();
+            let document = tantivy_document(&entry);
+            writer.add_document(AddOperation { opstamp: 0, document }).unwrap();
+        }
+        assert_eq!(builder.finish().unwrap().max_doc(), writer.max_doc());
+        writer.finalize().unwrap();
+        for file in [FastFields, FieldNorms, Positions, Postings, Store, Terms] {
+            let read = |of: &Segment| of.open_read(file.clone()).unwrap().read_bytes().unwrap();
+            assert_eq!(read(&ours), read(&theirs), "{:?}", ours.relative_path(file.clone()));
+        }
+    });
+}
