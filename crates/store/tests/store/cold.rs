@@ -51,14 +51,15 @@ fn waits_in(work: impl FnOnce()) -> u64 {
     major_faults() - before
 }
 
-/// Whether reading this many events one by one waits for the disk. It leaves the store cold.
-fn has_a_disk(test: &mut TestStore, events: u64) -> bool {
+/// Whether reading events one by one waits for the disk. Opening has cached the first few. It leaves
+/// the store cold.
+fn has_a_disk(test: &mut TestStore) -> bool {
     let waits = waits_in(|| {
         let snapshot = test.store().snapshot().expect("a snapshot");
-        (1..=events).for_each(|seq| assert!(snapshot.get(Seq(seq)).expect("a read").is_some()));
+        (400..460).for_each(|seq| assert!(snapshot.get(Seq(seq)).expect("a read").is_some()));
     });
     reopen_cold(test);
-    waits >= events / 2
+    waits >= 10
 }
 
 /// How often the admission of `new` waits for the disk.
@@ -145,7 +146,7 @@ fn batch_of_duplicates_does_not_wait_for_each_page() {
     let note = |at| factory.draft(0).at(at).padded_to(1_500).build();
     let notes: Vec<_> = (0..COUNT).map(note).collect();
     let mut test = cold_store(&notes);
-    if !has_a_disk(&mut test, 2) {
+    if !has_a_disk(&mut test) {
         return skip(STAYS_IN_MEMORY);
     }
     // No two of them share a page.
@@ -164,7 +165,7 @@ fn flush_of_backdated_events_reads_none_of_their_neighbours() {
     let old: Vec<_> = (0..COUNT).map(|at| wrap(4 * at, EVENT_BYTES)).collect();
     let backdated: Vec<_> = (0..4 * COUNT).map(|at| wrap(at, 500)).collect();
     let mut test = cold_store(&old);
-    if !has_a_disk(&mut test, 50) {
+    if !has_a_disk(&mut test) {
         return skip(STAYS_IN_MEMORY);
     }
     test.admit(&backdated, NOW);
@@ -183,7 +184,7 @@ fn tombstone_collection_does_not_wait_for_each_request() {
         draft.padded_to(EVENT_BYTES).build()
     };
     let mut test = cold_store(&(0..COUNT).map(request).collect::<Vec<_>>());
-    if !has_a_disk(&mut test, 50) {
+    if !has_a_disk(&mut test) {
         return skip(STAYS_IN_MEMORY);
     }
     test.remove(&(1..=300).map(Seq).collect::<Vec<_>>());
