@@ -211,7 +211,8 @@ pub(crate) const BURSTS_IN_FLIGHT: usize = 2;
 /// A gap between two wanted pages that is cheaper to read than to skip.
 pub(crate) const GAP_PAGES_MAX: u64 = REQUEST_COST_PAGES - 1;
 
-/// The same between consecutive leaves. Their gaps mostly hold their long values and later leaves.
+/// The longest gap between consecutive leaves that is read along with them. Such gaps mostly hold their
+/// long values and later leaves.
 pub(crate) const LEAF_GAP_PAGES_MAX: u64 = 4 * REQUEST_COST_PAGES;
 
 /// Leaves in a window of read-ahead: one for this many pages that the walk has read, within bounds.

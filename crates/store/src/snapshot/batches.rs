@@ -59,7 +59,8 @@ impl Snapshot<'_> {
         self.txn.prefetch_log(seqs.collect(), usize::MAX);
     }
 
-    /// The same for up to [`READ_BATCH_EVENTS`] events, without a system call while the store is cached.
+    /// Brings up to [`READ_BATCH_EVENTS`] events into memory together, without a system call while the
+    /// store is cached.
     pub(super) fn touch_events(&self, seqs: impl Iterator<Item = Seq>) {
         let seqs: Vec<_> = seqs.collect();
         if seqs.len() > 1 {

@@ -38,7 +38,8 @@ const RESERVE_PER_VANISHED_BYTE: u64 = 4;
 const SLICE_ROWS_MAX: usize = 4_096;
 const SLICE_LOOKUPS_MAX: usize = 512;
 
-/// The same while reads wait for the disk. A lookup takes two reads, so this is 8 ms at 16,000 IOPS.
+/// Requests that one slice looks up while reads wait for the disk. A lookup takes two reads, so this is
+/// 8 ms at 16,000 IOPS.
 const COLD_SLICE_LOOKUPS_MAX: usize = 64;
 
 #[derive(Default)]

@@ -34,7 +34,7 @@ impl DataFile {
         self.walk_from(root, &[], visit)
     }
 
-    /// The same, starting with the leaf that would hold the key `from`.
+    /// Visits the pages and rows of a tree, starting with the leaf that would hold the key `from`.
     pub(crate) fn walk_from<B>(
         &self,
         root: TreeRoot,
