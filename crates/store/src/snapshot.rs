@@ -33,6 +33,7 @@ use crate::tables::keys::{IndexKey, Span, id_head};
 use crate::tables::log::Stored;
 use crate::tables::meta::Meta;
 use crate::tables::pins::{RequestPrefix, padded_id};
+use crate::tables::removed::Removed;
 use crate::tables::runs::{DiskRun, DiskRuns, Pieces, Seek, Walk};
 use crate::tables::tree::TreeTxn;
 use crate::work::Step;
@@ -126,13 +127,30 @@ impl<'s> Snapshot<'s> {
 
     /// The stored event with this id. Its checksum is not verified.
     pub fn by_id(&self, id: &EventId) -> Result<Option<(Seq, EventRef<'_>)>, ReadError> {
-        self.find_seq(id, |seq| self.if_it_has_id(seq, id))
+        self.find_seq(id, Timestamp(0), |seq| self.if_it_has_id(seq, id))
+    }
+
+    /// Whether the event with this id is stored, judging by the index, which is much more likely to be
+    /// cached than the event. `since` must not be later than the event's `created_at`.
+    ///
+    /// The index has 112 bits of each id, so the answer only holds for an id that is its event's hash.
+    /// Nobody can craft an event that matches another's id in that many bits.
+    pub fn is_indexed(&self, id: &EventId, since: Timestamp) -> Result<bool, ReadError> {
+        // Events that a request to vanish has yet to remove look live in the index.
+        if !self.head.vanishing.is_empty() {
+            return Ok(self.by_id(id)?.is_some());
+        }
+        let if_live = |seq| {
+            let mut removed = Removed::new(&self.inner.tables, &self.txn);
+            Ok((!self.head.removes(seq) && !removed.contains(seq)?).then_some(()))
+        };
+        Ok(self.find_seq(id, since, if_live)?.is_some())
     }
 
     /// Whether an event is stored whose id starts with these bytes.
     pub(crate) fn has_id_prefix(&self, prefix: &RequestPrefix) -> Result<bool, ReadError> {
         let read = |seq| Ok(self.get(seq)?.filter(|event| event.id().0.starts_with(prefix)));
-        Ok(self.find_seq(&padded_id(prefix), read)?.is_some())
+        Ok(self.find_seq(&padded_id(prefix), Timestamp(0), read)?.is_some())
     }
 
     /// The stored version that a newer event with this address would replace. To bound its cost, it may
@@ -142,19 +160,21 @@ impl<'s> Snapshot<'s> {
         Ok(self.newest_of(address, |_, _| true, only_a_few_keys)?.map(|(_, event)| event))
     }
 
-    /// The first result of `read` for the seqs that the index has for this id.
+    /// The first result of `read` for the seqs that the index has for this id. Runs that end before
+    /// `since` are skipped.
     fn find_seq<T>(
         &self,
         id: &EventId,
+        since: Timestamp,
         read: impl Fn(Seq) -> Result<Option<T>, ReadError>,
     ) -> Result<Option<T>, ReadError> {
         Step::Read.count(1);
-        for run in self.head.runs.iter().rev() {
+        for run in self.head.runs.iter().rev().filter(|run| run.newest() >= since) {
             if let Some(found) = self.find_in_keys(run.keys_of_id(id), &read)? {
                 return Ok(Some(found));
             }
         }
-        for run in &self.runs.runs {
+        for run in self.runs.runs.iter().filter(|run| run.newest >= since) {
             if IdFilter::new(&self.inner.tables, &self.txn, run).may_contain(id_head(id))?
                 && let Some(found) = self.find_in_keys(&self.keys_of_id(id, run)?, &read)?
             {

@@ -152,6 +152,13 @@ fn batch_of_duplicates_does_not_wait_for_each_page() {
     // No two of them share a page.
     let again: Vec<_> = notes.into_iter().step_by(4).collect();
     let waits = waits_in(|| {
+        let snapshot = test.store().snapshot().expect("a snapshot");
+        for note in again.iter().map(event) {
+            assert!(snapshot.is_indexed(&note.id(), note.created_at()).expect("a read"));
+        }
+    });
+    assert!(waits < again.len() as u64 / 10, "{waits} waits for the index");
+    let waits = waits_in(|| {
         assert!(test.admit(&again, NOW).iter().all(|outcome| *outcome == Outcome::Duplicate));
     });
     assert!(waits < again.len() as u64 / 2, "{waits} waits");

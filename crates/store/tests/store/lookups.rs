@@ -2,12 +2,15 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 
+use rand::RngExt;
+use rand::seq::IndexedRandom;
 use serde_json::json;
 use zeolite_proto::{Filter, Seq, Timestamp, Viewer};
 use zeolite_store::{BuildState, Dimension, Options, ReconcileSet, Scan, SetOptions, SliceBudget};
+use zeolite_testkit::{Factory, id_of, run_seeds};
 
 use crate::forge::forged;
-use crate::test_store::TestStore;
+use crate::test_store::{TestStore, event};
 
 const NOW: u64 = 100_000;
 
@@ -28,6 +31,53 @@ fn events_that_were_removed_and_stored_again_are_found_by_id() {
         test.commit_all();
         test.flush_all();
     }
+}
+
+#[test]
+fn index_alone_tells_which_events_are_stored() {
+    run_seeds("index_alone_tells_which_events_are_stored", 10, |rng| {
+        let mut test = TestStore::new(Options { head_events_max: 32, ..Options::default() });
+        let mut factory = Factory::unsigned(1);
+        let mut sent = vec![factory.draft(0).at(0).build()];
+        for step in 0..150 {
+            let draft = factory.draft(rng.random_range(0..2)).at(step + rng.random_range(0..30));
+            let earlier = sent.choose(rng).unwrap();
+            let next = match rng.random_range(0..40) {
+                0 => draft.kind(62).tag(&["relay", "ALL_RELAYS"]).build(),
+                1..8 => draft.kind(5).tag(&["e", &id_of(earlier)]).build(),
+                8..16 => draft.kind(0).build(),
+                16..24 => earlier.clone(),
+                _ => draft.build(),
+            };
+            test.admit(std::slice::from_ref(&next), NOW);
+            sent.push(next);
+            match rng.random_range(0..20) {
+                0 => test.reopen(),
+                1 => test.merge_all(),
+                2..5 => _ = test.remove(&[Seq(rng.random_range(1..=step + 1))]),
+                5..10 => test.commit_all(),
+                _ => {}
+            }
+            let snapshot = test.store().snapshot().unwrap();
+            for event in sent.iter().map(event) {
+                let is_indexed = snapshot.is_indexed(&event.id(), event.created_at()).unwrap();
+                assert_eq!(is_indexed, snapshot.by_id(&event.id()).unwrap().is_some(), "{step}");
+            }
+        }
+    });
+}
+
+#[test]
+fn events_that_await_removal_for_a_request_to_vanish_are_not_indexed() {
+    let mut factory = Factory::unsigned(1);
+    let notes: Vec<_> = (0..1_000).map(|at| event(&factory.draft(0).at(at).build())).collect();
+    let mut test = TestStore::new(Options::default());
+    test.admit_events(notes.clone(), NOW);
+    test.commit_all();
+    test.admit(&[factory.draft(0).kind(62).at(NOW).tag(&["relay", "ALL_RELAYS"]).build()], NOW);
+    assert!(test.admitter().has_unfinished_removals());
+    let snapshot = test.store().snapshot().unwrap();
+    assert!(notes.iter().all(|note| !snapshot.is_indexed(&note.id(), Timestamp(0)).unwrap()));
 }
 
 #[test]
