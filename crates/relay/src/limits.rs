@@ -182,6 +182,9 @@ pub(crate) const INGEST_BYTES_MAX: usize = 64 << 20;
 /// One connection may use this fraction of it.
 pub(crate) const INGEST_SHARE_OF_CONNECTION: usize = 4;
 
+/// Unanswered events of a client that mostly sends duplicates, while the store is not cached.
+pub(crate) const COLD_DUPLICATES_IN_FLIGHT: usize = 64;
+
 /// The cost of an event without tags that filters can find.
 pub(crate) const EVENT_COST: usize = 4;
 

@@ -399,8 +399,9 @@ impl AdmitterThread {
     fn recheck_known(&mut self, batch: &mut Batch) {
         self.notice_rollback();
         let deletions = self.verifiers.deletions.load(Ordering::Acquire);
+        let is_stored = |id| self.verifiers.store.snapshot()?.is_indexed(&id, Timestamp(0));
         for (at, id, found_at) in mem::take(&mut batch.known) {
-            if found_at != deletions && !self.verifiers.store.contains(&id).unwrap_or(true) {
+            if found_at != deletions && !is_stored(id).unwrap_or(true) {
                 let is_lost = found_at < self.lost_at;
                 batch.origins[at].1 =
                     Some(if is_lost { Outcome::Failed } else { Outcome::Deleted });

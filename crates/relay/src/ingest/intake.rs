@@ -14,7 +14,10 @@ use super::queue::{Received, Submission, SubmissionBatch};
 use super::recheck::PolicyStamp;
 use crate::conn::Conn;
 use crate::data_dir::removals::RemovalLog;
-use crate::limits::{INGEST_BYTES_MAX, PLUGIN_PERMIT_LOOK_PERIOD};
+use crate::limits::{
+    COLD_DUPLICATES_IN_FLIGHT, INGEST_BYTES_MAX, INGEST_SHARE_OF_CONNECTION,
+    PLUGIN_PERMIT_LOOK_PERIOD,
+};
 use crate::metrics::Metrics;
 
 /// The publishers' end of the queue. One permit for each event covers its way from the parser to
@@ -73,22 +76,34 @@ impl Ingest {
         let received = Instant::now();
         self.metrics.events_received.increment(1);
         let cost_bytes = self.cost_bytes(event.view());
-        let is_first = conn.outbox.ingest_began(cost_bytes);
+        let share_bytes = cost_bytes.max(self.share_bytes_min(conn));
+        let is_first = conn.outbox.ingest_began(share_bytes);
         let permit = match is_first {
             true => acquire(&self.first_permits, 1).await,
             false if self.has_policy_program => {
-                Box::pin(self.either_permit(conn, cost_bytes)).await
+                Box::pin(self.either_permit(conn, cost_bytes, share_bytes)).await
             }
             false => acquire(&self.permits, cost_bytes).await,
         };
         let is_hidden = !conn.login.viewer().may_read(event.view());
         let conn = Arc::clone(conn);
-        let source = Source::Client { conn, cost_bytes, is_hidden, _permit: permit };
+        let source = Source::Client { conn, cost_bytes: share_bytes, is_hidden, _permit: permit };
         self.with_removals(Submission::new(source, event, Some(received), Some(stamp)))
     }
 
     fn cost_bytes(&self, event: EventRef<'_>) -> usize {
         (event.record().len() * self.byte_cost).clamp(self.cost_bytes_min, INGEST_BYTES_MAX)
+    }
+
+    /// The least that an event takes of its connection's share. Duplicates gain little from large
+    /// batches, and on a cold store each costs enough for a burst of them to delay other publishers.
+    fn share_bytes_min(&self, conn: &Conn) -> usize {
+        let is_rebroadcast = conn.duplicates.expects_duplicates() && self.preloader.cache.is_cold();
+        if is_rebroadcast {
+            INGEST_BYTES_MAX / INGEST_SHARE_OF_CONNECTION / COLD_DUPLICATES_IN_FLIGHT
+        } else {
+            0
+        }
     }
 
     fn with_removals(&self, mut submission: Submission) -> Submission {
@@ -98,9 +113,14 @@ impl Ingest {
 
     /// A backlog at the policy program can hold all permits for minutes. So an event also gets in when
     /// the earlier ones of its connection are answered.
-    async fn either_permit(&self, conn: &Conn, cost_bytes: usize) -> OwnedSemaphorePermit {
+    async fn either_permit(
+        &self,
+        conn: &Conn,
+        cost_bytes: usize,
+        share_bytes: usize,
+    ) -> OwnedSemaphorePermit {
         let as_first = async {
-            while conn.outbox.ingest_bytes() > cost_bytes {
+            while conn.outbox.ingest_bytes() > share_bytes {
                 tokio::time::sleep(PLUGIN_PERMIT_LOOK_PERIOD).await;
             }
             acquire(&self.first_permits, 1).await
@@ -189,4 +209,41 @@ pub(super) async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> Owned
     let permits = u32::try_from(permits).expect("the bounds are below 4 GiB");
     let permit = Arc::clone(semaphore).acquire_many_owned(permits).await;
     permit.expect("the semaphore is never closed")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+    use zeolite_store::Options;
+
+    use super::super::queue::Queue;
+    use super::super::queue::tests::submissions;
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_rebroadcast_to_a_cold_store_is_held_to_a_small_window() {
+        const SENT: usize = 200;
+        let dir = tempfile::tempdir().unwrap();
+        let (store, ..) = zeolite_store::open(dir.path(), Options::default()).unwrap();
+        for (memory_bytes, sends_duplicates, expected) in [
+            (Some(0), true, COLD_DUPLICATES_IN_FLIGHT + 1),
+            (Some(0), false, SENT),
+            (None, true, SENT),
+        ] {
+            let preloader = Preloader::new(Arc::new(Queue::new(1)), &store, memory_bytes);
+            preloader.cache.on_lookups(1, Duration::ZERO, &store);
+            let ingest = Ingest::new(Arc::new(preloader), 10_000, Arc::default());
+            let conn = Conn::for_tests(1);
+            (0..SENT).for_each(|_| conn.duplicates.add(sends_duplicates));
+            let mut accepted = Vec::new();
+            for sent in submissions(&conn, SENT, 0) {
+                if conn.outbox.reader_room().now_or_never().is_some() {
+                    accepted.push(ingest.accept(&conn, sent.event, PolicyStamp::default()).await);
+                }
+            }
+            assert_eq!(accepted.len(), expected, "{memory_bytes:?}, {sends_duplicates}");
+        }
+    }
 }

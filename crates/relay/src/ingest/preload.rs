@@ -24,7 +24,7 @@ pub(crate) use self::lanes::Pool;
 use self::store_cache::StoreCache;
 use super::origin::SenderId;
 use super::queue::{Queue, Submission};
-use crate::system::run_thread_in_background;
+use crate::system::{clock, run_thread_in_background};
 
 pub(crate) struct Preloader {
     pub(super) queue: Arc<Queue>,
@@ -109,7 +109,13 @@ impl Preloader {
         let start = Instant::now();
         let read = || -> Result<(), ReadError> {
             let snapshot = store.snapshot()?;
-            submissions.iter().try_for_each(|submission| snapshot.preload_for(submission.view()))
+            let (is_outgrown, now) = (self.cache.is_outgrown_by(store), clock::now());
+            for submission in submissions {
+                if !(is_outgrown && submission.is_indexed(&snapshot, now)) {
+                    snapshot.preload_for(submission.view())?;
+                }
+            }
+            Ok(())
         };
         let _later_stages_report_it = catch_unwind(AssertUnwindSafe(read));
         self.cache.on_lookups(submissions.len(), start.elapsed(), store);

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::{Condvar, Mutex};
-use zeolite_proto::{Event, EventError, EventRef, UnhashedEvent};
+use zeolite_proto::{Event, EventError, EventRef, Timestamp, UnhashedEvent};
+use zeolite_store::Snapshot;
 
 use super::fair_queue::FairQueue;
 use super::origin::{Origin, SenderId, Source};
@@ -84,6 +85,15 @@ impl Submission {
 
     pub(super) fn view(&self) -> EventRef<'_> {
         self.event.view()
+    }
+
+    /// Whether the index shows this to be a duplicate, provided that its id is right. An expired event is
+    /// rejected even if it is stored, and a read error is left to the admitter to report.
+    pub(super) fn is_indexed(&self, snapshot: &Snapshot<'_>, now: Timestamp) -> bool {
+        let event = self.view();
+        self.origin.may_know_duplicates()
+            && snapshot.is_indexed(&event.id(), event.created_at()).unwrap_or(false)
+            && !event.is_expired(now)
     }
 
     /// In index keys: each takes about a microsecond of the threads that all senders share.

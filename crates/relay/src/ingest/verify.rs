@@ -58,8 +58,7 @@ impl Verifiers {
         let mut events = Vec::with_capacity(slice.submissions.len());
         let mut unknown = Vec::with_capacity(slice.submissions.len());
         let start = Instant::now();
-        let matches =
-            self.store.find_duplicates(&slice.submissions, Submission::view, clock::now(), compare);
+        let matches = self.look_up(&slice.submissions);
         self.preloader.cache.on_lookups(matches.len(), start.elapsed(), &self.store);
         let mut places = Vec::with_capacity(slice.submissions.len());
         let mut received = Vec::with_capacity(slice.submissions.len());
@@ -68,7 +67,7 @@ impl Verifiers {
         {
             let found = found.unwrap_or(Found::Nothing);
             origin.in_flight = Some(Arc::clone(&slice.in_flight));
-            origin.count_duplicate(found == Found::Duplicate);
+            origin.count_duplicate(found != Found::Nothing);
             if found == Found::Duplicate {
                 events.push((origin, Checked::Known { deletions }));
                 continue;
@@ -94,6 +93,19 @@ impl Verifiers {
         }
         verify(unknown, &mut events, |signed| self.verifier.verify_batch(signed));
         CheckedSlice { number: slice.number, events }
+    }
+
+    /// Comparing an event with its cached copy is cheaper than hashing it, which in turn is much cheaper
+    /// than reading the copy from disk.
+    fn look_up(&self, submissions: &[Submission]) -> Vec<Option<Found>> {
+        let now = clock::now();
+        if self.preloader.cache.is_outgrown_by(&self.store)
+            && let Ok(snapshot) = self.store.snapshot()
+        {
+            let by_id = |it: &Submission| it.is_indexed(&snapshot, now).then_some(Found::SameId);
+            return submissions.iter().map(by_id).collect();
+        }
+        self.store.find_duplicates(submissions, Submission::view, now, compare)
     }
 }
 
@@ -142,9 +154,59 @@ fn verify(
 mod tests {
     use std::cell::RefCell;
 
+    use serde_json::Value;
+    use zeolite_proto::{EventParser, Timestamp, UnhashedEvent};
+    use zeolite_store::Options;
+    use zeolite_testkit::Factory;
+
+    use super::super::origin::Source;
     use super::super::queue::tests::submissions;
     use super::*;
     use crate::conn::Conn;
+
+    #[test]
+    fn duplicates_are_judged_alike_whether_or_not_the_store_fits_in_memory() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, mut admitter, _committer) =
+            zeolite_store::open(dir.path(), Options::default()).unwrap();
+        let mut factory = Factory::unsigned(1);
+        let stored = factory.draft(0).at(1).build();
+        let expired = factory.draft(0).at(2).tag(&["expiration", "10"]).build();
+        let unknown = factory.draft(0).at(1).kind(7).build();
+        let mut altered = stored.clone();
+        altered["content"] = "other text under a stored id".into();
+        let parse = |json: &Value| EventParser::new().parse(&json.to_string()).unwrap();
+        let events = [&stored, &expired].map(|json| Verified::trusted(parse(json)));
+        let _pending = admitter.admit(events.into(), Timestamp(5)).unwrap();
+
+        for memory_bytes in [None, Some(0)] {
+            let queue = Arc::new(Queue::new(1));
+            let verifiers = Verifiers {
+                preloader: Arc::new(Preloader::new(Arc::clone(&queue), &store, memory_bytes)),
+                queue: Arc::clone(&queue),
+                store: store.clone(),
+                verifier: Verifier::new(16),
+                deletions: AtomicU64::default(),
+            };
+            let is_known = |json: &Value, is_private: bool| {
+                let mut source = Source::for_tests(&Conn::for_tests(1));
+                if let Source::Client { is_hidden, .. } = &mut source {
+                    *is_hidden = is_private;
+                }
+                let event = UnhashedEvent::from_json(&json.to_string(), &mut EventParser::new());
+                let event = Received::Unhashed(event.unwrap());
+                queue.push(vec![Submission::new(source, event, None, None)]);
+                let checked = verifiers.check(queue.take().unwrap());
+                queue.verified();
+                matches!(checked.events[0].1, Checked::Known { .. })
+            };
+            assert!(is_known(&stored, false), "{memory_bytes:?}");
+            assert!(!is_known(&stored, true), "{memory_bytes:?}");
+            for json in [&expired, &unknown, &altered] {
+                assert!(!is_known(json, false), "{memory_bytes:?}: {json}");
+            }
+        }
+    }
 
     #[test]
     fn sender_of_wrong_signatures_is_verified_apart_until_proven_again() {

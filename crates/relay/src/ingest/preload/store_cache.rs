@@ -38,8 +38,13 @@ impl StoreCache {
         }
     }
 
-    pub(super) fn is_cold(&self) -> bool {
+    pub(in crate::ingest) fn is_cold(&self) -> bool {
         self.events_left.load(Relaxed) > 0
+    }
+
+    /// Whether the store is too large to stay cached.
+    pub(in crate::ingest) fn is_outgrown_by(&self, store: &Store) -> bool {
+        store.file_bytes() > self.cached_bytes_max
     }
 
     /// Takes the time that the lookups for some events have needed.
@@ -48,11 +53,9 @@ impl StoreCache {
         // A thread that waits for a core is slow too. The page faults tell the two apart, but reading
         // them is too expensive to repeat while many events are left anyway.
         let is_slow = time > SLOW_LOOKUPS + SLOW_LOOKUPS_PER_EVENT * events as u32;
-        let store_bytes = store.file_bytes();
         let may_have_waited =
-            is_slow && left < EVENTS_AFTER_WAIT / 2 && store_bytes >= COLD_STORE_BYTES_MIN;
-        let is_cold =
-            store_bytes > self.cached_bytes_max || (may_have_waited && self.has_new_faults());
+            is_slow && left < EVENTS_AFTER_WAIT / 2 && store.file_bytes() >= COLD_STORE_BYTES_MIN;
+        let is_cold = self.is_outgrown_by(store) || (may_have_waited && self.has_new_faults());
         let left = if is_cold { EVENTS_AFTER_WAIT } else { left.saturating_sub(events) };
         self.events_left.store(left, Relaxed);
     }
