@@ -308,6 +308,9 @@ pub(crate) const COLD_SCORE_STEP: u32 = 6;
 pub(crate) const COLD_SCORE_MIN: u32 = 8;
 pub(crate) const COLD_SCORE_MAX: u32 = 64;
 
+/// A prefetch that has waited adds 1 for each of its events, up to this score.
+pub(crate) const COLD_SCORE_OF_PREFETCH: u32 = 1_024;
+
 /// Bytes of a long record that are requested from the disk before it is known to match.
 pub(crate) const PREFETCHED_RECORD_BYTES_MAX: usize = 64 << 10;
 

@@ -93,6 +93,8 @@ struct Stream {
     candidates: Vec<Entry>,
     /// The candidates from this position on have been fetched from the disk.
     prefetched_from: usize,
+    /// So have the events of the filter's ids before this position.
+    prefetched_ids: usize,
     /// The entries that led to removed events.
     dead: u64,
     /// A match that was found in an earlier slice and not taken.
@@ -134,6 +136,7 @@ impl Stream {
             second: plan.second,
             candidates: Vec::new(),
             prefetched_from: 0,
+            prefetched_ids: 0,
             dead: 0,
             put_back: None,
             left,
@@ -311,7 +314,7 @@ impl Stream {
                 *ruled_out += (taken - self.candidates.len()) as u64;
             }
             self.candidates.reverse();
-            self.prefetched_from = usize::MAX;
+            self.prefetched_from = if self.prefetched_ids > 0 { 0 } else { usize::MAX };
             self.doubt(snapshot, last)?;
             if is_in_bulk && meter.is_late() {
                 return Ok(false);
@@ -374,10 +377,10 @@ impl Stream {
         if let Feed::Ids(next, found) = &mut self.feed {
             let ids: &[EventId] = self.filter.ids.as_deref().unwrap_or_default();
             for batch in ids[*next..].chunks(READ_BATCH_EVENTS) {
-                // The first batch shows whether reads wait for the disk.
-                if *next % PREFETCHED_IDS_MAX == READ_BATCH_EVENTS && snapshot.txn.is_cold() {
-                    snapshot
-                        .prefetch_by_id(&ids[*next..ids.len().min(*next + PREFETCHED_IDS_MAX)])?;
+                let is_long = ids.len() - *next > READ_BATCH_EVENTS;
+                if *next >= self.prefetched_ids && is_long && snapshot.txn.is_cold() {
+                    self.prefetched_ids = ids.len().min(*next + PREFETCHED_IDS_MAX);
+                    snapshot.prefetch_by_id(&ids[*next..self.prefetched_ids])?;
                 }
                 *next += batch.len();
                 snapshot.for_each_by_id(batch, |seq, event| {

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::limits::{
-    COLD_SCORE_MAX, COLD_SCORE_MIN, COLD_SCORE_STEP, SLOW_BATCH, SLOW_BATCH_PER_PAGE,
+    COLD_SCORE_MAX, COLD_SCORE_MIN, COLD_SCORE_OF_PREFETCH, COLD_SCORE_STEP, SLOW_BATCH,
+    SLOW_BATCH_PER_PAGE,
 };
 use crate::system::prefetch;
 
@@ -23,9 +24,11 @@ impl Residency {
         self.score.load(Ordering::Relaxed) >= COLD_SCORE_MIN
     }
 
-    /// A large batch has waited. The small batches that read its pages afterwards will all be fast.
-    pub(crate) fn set_cold(&self) {
-        self.score.store(COLD_SCORE_MAX, Ordering::Relaxed);
+    /// A prefetch has waited. The small batches that read its events afterwards will all be fast, so the
+    /// score has to outlast them.
+    pub(crate) fn note_slow_prefetch(&self, events: usize) {
+        let score = self.score.load(Ordering::Relaxed).saturating_add(events as u32);
+        self.score.store(score.clamp(COLD_SCORE_MAX, COLD_SCORE_OF_PREFETCH), Ordering::Relaxed);
     }
 
     /// Calls `touch`, which reads from each of these parts of the map.
@@ -51,7 +54,7 @@ impl Residency {
     fn note_batch(&self, pages: usize, time: Duration) {
         let score = self.score.load(Ordering::Relaxed);
         if time > SLOW_BATCH + SLOW_BATCH_PER_PAGE * pages as u32 {
-            self.score.store((score + COLD_SCORE_STEP).min(COLD_SCORE_MAX), Ordering::Relaxed);
+            self.score.fetch_max((score + COLD_SCORE_STEP).min(COLD_SCORE_MAX), Ordering::Relaxed);
         } else if score > 0 {
             self.score.store(score - 1, Ordering::Relaxed);
         }
@@ -75,5 +78,11 @@ mod tests {
         assert!(!is_cold_after(1, &[4_000]));
         assert!(is_cold_after(100, &[300, 20, 20]));
         assert!(!is_cold_after(100, &[20]));
+
+        // A query for 500 ids makes four batches of reads for every 16 of them.
+        residency.note_slow_prefetch(500);
+        assert!(is_cold_after(1, &[300]));
+        assert!(is_cold_after(4 * 500 / 16, &[20]));
+        assert!(!is_cold_after(500, &[20]));
     }
 }

@@ -49,7 +49,7 @@ pub(crate) fn prefetch_log_rows(
     requests.plan(long_values, 0);
     requests.complete(pages);
     if requests.has_waited {
-        residency.set_cold();
+        residency.note_slow_prefetch(seqs.len());
     }
 }
 
