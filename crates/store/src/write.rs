@@ -14,6 +14,6 @@ mod purge;
 pub(crate) mod reindex;
 mod slow_readers;
 mod sweep;
-mod tombstone_filter;
+pub(crate) mod tombstone_filter;
 mod tombstone_gc;
 mod vanish_job;

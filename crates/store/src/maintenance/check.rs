@@ -24,6 +24,7 @@ use crate::tables::Table;
 use crate::tables::meta::{Meta, private_kinds};
 use crate::tables::removed::Removed;
 use crate::tables::stored_bytes::kept_sum;
+use crate::write::tombstone_filter::TombstoneFilter;
 
 #[derive(Debug, Default)]
 pub struct CheckReport {
@@ -111,6 +112,7 @@ struct Check<'c, 's> {
     meta: Meta,
     /// Removed events, whose entries may or may not be there.
     removed: Removed<'c>,
+    tombstones: TombstoneFilter,
     /// Some entries on disk could not be read.
     is_unreadable: bool,
     /// The kinds that the sums count as private.
@@ -144,6 +146,7 @@ impl Store {
             snapshot: &snapshot,
             meta: snapshot.meta()?,
             removed: Removed::new(tables, &snapshot.txn),
+            tombstones: TombstoneFilter::default(),
             is_unreadable: false,
             private_kinds: private_kinds(tables, &snapshot.txn)?,
             private_seqs: Vec::new(),

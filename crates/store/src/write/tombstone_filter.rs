@@ -25,7 +25,7 @@ pub(crate) struct TombstoneFilter {
 
 impl TombstoneFilter {
     /// Reads up to `rows_max` more rows. Begins again if the table has outgrown the filter.
-    pub(super) fn load(
+    pub(crate) fn load(
         &mut self,
         snapshot: &Snapshot<'_>,
         rows_max: usize,
@@ -64,7 +64,7 @@ impl TombstoneFilter {
     }
 
     /// False if no earlier batch has a tombstone for this id.
-    pub(super) fn may_contain(&self, id: &EventId) -> bool {
+    pub(crate) fn may_contain(&self, id: &EventId) -> bool {
         let (at, mask) = self.position(&id.0);
         self.next_row.is_some() || self.words.get(at).is_none_or(|word| word & mask == mask)
     }

@@ -11,11 +11,12 @@ use super::records::{Record, for_each_record};
 use super::{Check, CheckProgress, CheckStep, Problem};
 use crate::deletion::AddressTombstone;
 use crate::error::ReadError;
-use crate::limits::CHECK_PROGRESS_ENTRIES;
+use crate::limits::{CHECK_PROGRESS_ENTRIES, PREFETCHED_EVENTS_MAX};
 use crate::snapshot::Snapshot;
 use crate::tables::keys::{Family, IndexKey, TimelineEntry};
 use crate::tables::stored_bytes::event_bytes;
 use crate::write::decision::{Lookups, decide};
+use crate::write::tombstone_filter::TombstoneFilter;
 
 /// What the log requires of the runs on disk.
 pub(super) struct Expected {
@@ -58,6 +59,7 @@ impl Check<'_, '_> {
         let mut progress =
             CheckProgress { table: log.name, done: 0, total: log.len(&snapshot.txn)? };
         self.walked.push(log.name);
+        self.tombstones.load(snapshot, usize::MAX)?;
         for_each_record(snapshot, gate, |record| {
             progress.done += 1;
             if progress.done.is_multiple_of(CHECK_PROGRESS_ENTRIES) {
@@ -66,9 +68,12 @@ impl Check<'_, '_> {
             self.record(record, &mut expected, &mut deferred)
         })?;
         (self.watch)(CheckStep::Progress(progress));
-        for seq in deferred.with_tombstone {
-            if let Some(event) = snapshot.get(seq)? {
-                self.decide_again(seq, event)?;
+        for seqs in deferred.with_tombstone.chunks(PREFETCHED_EVENTS_MAX) {
+            snapshot.prefetch_events(seqs.iter().copied());
+            for &seq in seqs {
+                if let Some(event) = snapshot.get(seq)? {
+                    self.decide_again(seq, event)?;
+                }
             }
         }
         self.versions(deferred.versions)?;
@@ -128,7 +133,7 @@ impl Check<'_, '_> {
             self.find(&index, &timeline)?;
         }
         // Events that the head has removed leave the log with the next commit.
-        if self.snapshot.get(seq)?.is_some() {
+        if !self.snapshot.head.removes(seq) && !self.snapshot.is_vanished(event) {
             let address = index.iter().find(|key| Family::of(key) == Some(Family::Address));
             deferred.versions.extend(address.map(|key| (*key, seq)));
             if self.has_address_tombstone(event)? {
@@ -150,7 +155,7 @@ impl Check<'_, '_> {
     fn decide_again(&mut self, seq: Seq, event: EventRef<'_>) -> Result<(), ReadError> {
         // The relay's URLs may be unknown here. A request does not cover itself.
         let is_own_vanish = event.kind() == Kind::VANISH;
-        let tombstones = TombstonesOnly(self.snapshot);
+        let tombstones = TombstonesOnly(self.snapshot, &self.tombstones);
         let address = event.address();
         let outcome = decide(
             event,
@@ -233,11 +238,11 @@ impl Check<'_, '_> {
 }
 
 /// The tombstones of a store without its events.
-struct TombstonesOnly<'c, 's>(&'c Snapshot<'s>);
+struct TombstonesOnly<'c, 's>(&'c Snapshot<'s>, &'c TombstoneFilter);
 
 impl Lookups for TombstonesOnly<'_, '_> {
     fn is_tombstoned(&self, id: &EventId, deleters: &[PubKey]) -> Result<bool, ReadError> {
-        self.0.is_tombstoned(id, deleters)
+        Ok(self.1.may_contain(id) && self.0.is_tombstoned(id, deleters)?)
     }
 
     fn address_tombstone(&self, address: &Address) -> Result<Option<AddressTombstone>, ReadError> {
