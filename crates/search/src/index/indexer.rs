@@ -142,7 +142,7 @@ struct Growth {
 
 impl Growth {
     /// Over a shorter time, one batch would look like a bulk load.
-    const PERIOD_MIN: Duration = Duration::from_millis(500);
+    const PERIOD_MIN: Duration = Duration::from_millis(200);
 
     fn is_bulk_load(&mut self, newest: Seq, now: Instant) -> bool {
         self.last.replace((newest, now)).is_some_and(|(seq, time)| {
