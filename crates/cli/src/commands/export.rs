@@ -1,11 +1,13 @@
 //! `export` and `scan`: events as NDJSON, in constant memory, while a relay runs.
 
+mod lines;
 mod sink;
 
 use anyhow::Context;
 use zeolite_proto::{EventRef, Filter, Viewer};
 use zeolite_store::{Scan, ScanOptions, ScanState, Store, count};
 
+use self::lines::Lines;
 use self::sink::{Compression, Sink};
 use super::search::Selection;
 use super::store::{SLICE, Walk, open_to_read};
@@ -100,19 +102,13 @@ fn ending(store: &Store) -> Exit {
 }
 
 fn salvage(args: &ExportArgs, config: &Config) -> anyhow::Result<Exit> {
-    let mut lines = Lines::new(sink(args)?);
-    let mut is_open = Ok(true);
-    let is_whole = zeolite_store::salvage(&config.db, &mut |event| {
-        if !lines.push(event) {
-            is_open = lines.write();
-        }
-        matches!(is_open, Ok(true))
-    });
-    let is_whole = is_whole.with_context(|| format!("read the store {}", config.db.display()))?;
-    if is_open? {
-        lines.write()?;
-    }
-    let events = lines.finish()?;
+    let mut is_whole = true;
+    let events = Lines::write_to(sink(args)?, |lines| {
+        is_whole =
+            zeolite_store::salvage(&config.db, &mut |event| lines.push(event) || lines.flush())
+                .with_context(|| format!("read the store {}", config.db.display()))?;
+        Ok(())
+    })?;
     terminal::say(format_args!("{events} events saved"));
     if !is_whole {
         terminal::say(
@@ -134,53 +130,14 @@ fn sink(args: &ExportArgs) -> anyhow::Result<Sink> {
     }
 }
 
-/// Bytes of JSON that are made in one slice before they are written.
-const LINES_BYTES_MAX: usize = 1 << 20;
-
-struct Lines {
-    sink: Sink,
-    buffer: Vec<u8>,
-    events: u64,
-    is_open: bool,
-}
-
-impl Lines {
-    fn new(sink: Sink) -> Self {
-        Self { sink, buffer: Vec::new(), events: 0, is_open: true }
-    }
-
-    /// False if it is time to write.
-    fn push(&mut self, event: EventRef<'_>) -> bool {
-        event.push_json(&mut self.buffer);
-        self.buffer.push(b'\n');
-        self.events += 1;
-        self.buffer.len() < LINES_BYTES_MAX
-    }
-
-    /// False if nobody reads any more.
-    fn write(&mut self) -> anyhow::Result<bool> {
-        let written = self.sink.write_all(&self.buffer);
-        self.buffer.clear();
-        self.is_open = terminal::until_closed(written).context("cannot write")?;
-        Ok(self.is_open)
-    }
-
-    /// Returns the number of events.
-    fn finish(self) -> anyhow::Result<u64> {
-        if self.is_open {
-            terminal::until_closed(self.sink.finish()).context("cannot write")?;
-        }
-        Ok(self.events)
-    }
-}
-
 /// Returns the number of events.
 fn write(mut walk: Walk<'_>, mut selection: Selection, sink: Sink) -> anyhow::Result<u64> {
-    let mut lines = Lines::new(sink);
-    loop {
-        let has_more = walk.slice(|_, event| !selection.take(event) || lines.push(event))?;
-        if !lines.write()? || !has_more || selection.is_complete() {
-            return lines.finish();
+    Lines::write_to(sink, |lines| {
+        loop {
+            let has_more = walk.slice(|_, event| !selection.take(event) || lines.push(event))?;
+            if !has_more || selection.is_complete() || !lines.flush() {
+                return Ok(());
+            }
         }
-    }
+    })
 }

@@ -20,6 +20,10 @@ pub(crate) use zeolite_relay::data_dir::open_to_read;
 pub(crate) const SLICE: SliceBudget =
     SliceBudget { events_max: 4096, time_max: Duration::from_millis(100) };
 
+/// Read-ahead starts over with each slice of the log, and takes a few megabytes to reach its full speed.
+const LOG_SLICE: SliceBudget =
+    SliceBudget { events_max: 65_536, time_max: Duration::from_millis(250) };
+
 /// How often a walk in log order continues to the new end of the log while another process writes.
 /// Each stretch is shorter than the last.
 const REFRESHES_MAX: usize = 8;
@@ -136,7 +140,7 @@ impl<'a> Walk<'a> {
                 !matches!(state, ScanState::Done { .. })
             }
             Order::Log { after, through } => {
-                *after = store.read_log(*after, *through, SLICE, &mut |seq, event| {
+                *after = store.read_log(*after, *through, LOG_SLICE, &mut |seq, event| {
                     !is_asked_for(event) || event.is_expired(now) || each(Some(seq), event)
                 })?;
                 after < through

@@ -96,15 +96,17 @@ impl Drop for Unfinished {
     }
 }
 
+type Output = BufWriter<Box<dyn Write + Send>>;
+
 enum Encoder {
-    Plain(BufWriter<Box<dyn Write>>),
+    Plain(Output),
     /// For people to read: control characters are escaped.
     Escaped(io::Stdout),
-    Zstd(zstd::Encoder<'static, BufWriter<Box<dyn Write>>>),
-    Gzip(GzEncoder<BufWriter<Box<dyn Write>>>),
-    Xz(Box<XzWriter<BufWriter<Box<dyn Write>>>>),
-    Bzip2(BzEncoder<BufWriter<Box<dyn Write>>>),
-    Lz4(Box<FrameEncoder<BufWriter<Box<dyn Write>>>>),
+    Zstd(zstd::Encoder<'static, Output>),
+    Gzip(GzEncoder<Output>),
+    Xz(Box<XzWriter<Output>>),
+    Bzip2(BzEncoder<Output>),
+    Lz4(Box<FrameEncoder<Output>>),
 }
 
 impl Sink {
@@ -174,7 +176,7 @@ fn explain_full(error: io::Error) -> io::Error {
 }
 
 impl Encoder {
-    fn new(raw: Box<dyn Write>, compression: Compression) -> io::Result<Self> {
+    fn new(raw: Box<dyn Write + Send>, compression: Compression) -> io::Result<Self> {
         let out = BufWriter::new(raw);
         Ok(match compression {
             Compression::None => Self::Plain(out),

@@ -1,0 +1,66 @@
+//! Turns events into NDJSON, which another thread compresses and writes. So a walk over the store keeps
+//! its read-ahead going for as long as the output keeps up.
+
+use std::panic::resume_unwind;
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::{mem, thread};
+
+use anyhow::Context;
+use zeolite_proto::EventRef;
+
+use super::sink::Sink;
+use crate::commands::terminal;
+
+const CHUNK_BYTES: usize = 512 << 10;
+const CHUNKS_WAITING_MAX: usize = 8;
+
+pub(super) struct Lines {
+    chunk: Vec<u8>,
+    writer: SyncSender<Vec<u8>>,
+    events: u64,
+}
+
+impl Lines {
+    /// Writes the events that `produce` pushes, and returns their number. The sink is only finished if
+    /// nothing has failed.
+    pub(super) fn write_to(
+        mut sink: Sink,
+        produce: impl FnOnce(&mut Self) -> anyhow::Result<()>,
+    ) -> anyhow::Result<u64> {
+        let (writer, chunks) = sync_channel::<Vec<u8>>(CHUNKS_WAITING_MAX);
+        let write = || chunks.into_iter().try_for_each(|chunk| sink.write_all(&chunk));
+        let (events, written) = thread::scope(|scope| {
+            let thread = thread::Builder::new().name("output".into()).spawn_scoped(scope, write)?;
+            let mut lines = Self { chunk: Vec::new(), writer, events: 0 };
+            produce(&mut lines)?;
+            lines.flush();
+            drop(lines.writer);
+            anyhow::Ok((lines.events, thread.join().unwrap_or_else(|panic| resume_unwind(panic))))
+        })?;
+        terminal::until_closed(written.and_then(|()| sink.finish())).context("cannot write")?;
+        Ok(events)
+    }
+
+    /// Never blocks. False if it is time to [flush](Self::flush).
+    pub(super) fn push(&mut self, event: EventRef<'_>) -> bool {
+        if self.chunk.is_empty() {
+            self.chunk.reserve(2 * CHUNK_BYTES);
+        }
+        event.push_json(&mut self.chunk);
+        self.chunk.push(b'\n');
+        self.events += 1;
+        if self.chunk.len() >= CHUNK_BYTES
+            && let Err(TrySendError::Full(chunk) | TrySendError::Disconnected(chunk)) =
+                self.writer.try_send(mem::take(&mut self.chunk))
+        {
+            self.chunk = chunk;
+            return false;
+        }
+        true
+    }
+
+    /// Waits for the output. False if it was closed or has failed.
+    pub(super) fn flush(&mut self) -> bool {
+        self.writer.send(mem::take(&mut self.chunk)).is_ok()
+    }
+}
