@@ -85,8 +85,14 @@ pub(crate) fn run<'a>(
         bench.custom_instance(installed, &corpus, "-aged", |store| {
             aged::fill(bench, store, &corpus)
         })?
-    } else {
+    } else if installed.engine.is_zeolite() {
         bench.filled_instance(installed, &corpus, 0..HELD_PERCENT)?
+    } else {
+        // Other relays rely on the kernel's read-ahead, which works best on a compacted store.
+        bench.custom_instance(installed, &corpus, "-compacted", |store| {
+            bench.import(store, &corpus, &(0..HELD_PERCENT))?;
+            store.compact_in_place()
+        })?
     };
     let rows = Rows {
         launcher: bench.launcher.clone(),

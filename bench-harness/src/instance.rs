@@ -104,6 +104,19 @@ impl<'a> Instance<'a> {
 
     /// The store's size without free pages; `None` if the relay has no command that removes them.
     pub(crate) fn compacted_bytes(&self) -> anyhow::Result<Option<u64>> {
+        self.compacted_copy()?.map(|dir| disk_bytes(dir.path())).transpose()
+    }
+
+    /// Replaces the store's main file with a compacted one, if the relay's command writes a single file.
+    pub(crate) fn compact_in_place(&self) -> anyhow::Result<()> {
+        let Some(dir) = self.compacted_copy()? else { return Ok(()) };
+        if let [compacted] = &files_in(dir.path())?[..] {
+            fs::copy(compacted, self.largest_file()?)?;
+        }
+        Ok(())
+    }
+
+    fn compacted_copy(&self) -> anyhow::Result<Option<TempDir>> {
         let command = &self.installed.engine.compact;
         if command.is_empty() {
             return Ok(None);
@@ -113,7 +126,7 @@ impl<'a> Instance<'a> {
         let mut process =
             self.spawn("compaction", command, &values, Stdio::null(), Stdio::null())?;
         process.finish(Instant::now(), COPY_MAX, || {})?;
-        disk_bytes(dir.path()).map(Some)
+        Ok(Some(dir))
     }
 
     /// Keeps the store and the relay's program in memory.
