@@ -167,7 +167,8 @@ impl Inflater {
         let input = [payload, &TRAILER].concat();
         let (read_before, written_before) = (self.0.total_in(), self.0.total_out());
         let (mut text, mut read, mut written, mut blocks) = (Vec::new(), 0, 0, 0);
-        while read < input.len() || written == text.len() {
+        loop {
+            let before = (read, written);
             if written == text.len() {
                 text.resize((2 * written).max(3 * input.len()).min(bytes_max.saturating_add(1)), 0);
             }
@@ -176,6 +177,10 @@ impl Inflater {
             let status = status.map_err(|_| FrameError::Malformed("invalid compressed data"))?;
             read = (self.0.total_in() - read_before) as usize;
             written = (self.0.total_out() - written_before) as usize;
+            // The end of the stream is only reported by the call after its last block.
+            if status != Status::StreamEnd && read == input.len() && (read, written) == before {
+                break;
+            }
             blocks += 1;
             if written > bytes_max {
                 return Err(FrameError::TooLong(bytes_max));

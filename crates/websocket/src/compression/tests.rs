@@ -100,6 +100,16 @@ fn examples_of_the_rfc_are_inflated() {
     assert_eq!(inflater.inflate(&[0], 5).unwrap(), b"");
 }
 
+/// A sender that ends each stream with an empty stored block strips that block's last four bytes.
+#[test]
+fn message_after_a_stream_that_ends_in_the_trailer_is_not_lost() {
+    let payload = [&[0, 5, 0, !5, 0xff][..], b"Hello", &[1]].concat();
+    let mut inflater = Inflater::default();
+    for _ in 0..3 {
+        assert_eq!(inflater.inflate(&payload, 100), Ok(b"Hello".to_vec()));
+    }
+}
+
 #[test]
 fn inflating_is_bounded_in_size_and_blocks() {
     let inflate =
