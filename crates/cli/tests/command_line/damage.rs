@@ -3,11 +3,14 @@
 use std::collections::HashSet;
 use std::fs;
 use std::net::TcpStream;
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use rand::{Rng, RngExt};
 use serde_json::json;
-use zeolite_testkit::{Factory, PATIENCE, RelayProcess, TestDir, TestRng, eventually, run_seeds};
+use zeolite_testkit::{
+    CommandOutput, Factory, PATIENCE, RelayProcess, TestDir, TestRng, eventually, run_seeds,
+};
 
 use crate::pages::{DataFile, PAGE};
 use crate::repair::all_files;
@@ -99,6 +102,26 @@ fn damaged_stores_give_nothing_wrong_and_can_be_saved() {
         }
         fs::remove_dir_all(dir.path(&name)).expect("the directory is ours");
     });
+}
+
+/// LMDB crashes at a node that claims to have duplicates, while earlier events wait at a full pipe.
+#[test]
+fn export_that_crashes_writes_only_whole_lines() {
+    let dir = test_dir();
+    let (data, originals) = filled(&dir);
+    let mut file = DataFile(data);
+    let node = file.nodes(file.leaf("log"))[0];
+    file.0[node + 4] |= 4;
+    file.write(&dir, "store");
+    // The crash may come before the first write, so one attempt would prove little.
+    for _ in 0..8 {
+        let mut command = dir.command("export --db store");
+        let export = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        std::thread::sleep(Duration::from_millis(150));
+        let output = CommandOutput::from(export.wait_with_output().unwrap());
+        assert!(output.code == 1 && output.stderr.contains("was ended"), "{}", output.stderr);
+        assert_eq!(output.stdout.lines().find(|line| !originals.contains(*line)), None);
+    }
 }
 
 /// One wrong bit in one event: the others are returned, and the damage is reported.

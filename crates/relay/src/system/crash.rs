@@ -6,9 +6,10 @@ mod allocator;
 use std::ffi::CString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::ptr;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicUsize, Ordering};
+use std::time::Duration;
+use std::{ptr, thread};
 
 use libc::{O_CLOEXEC, O_CREAT, O_WRONLY, SA_ONSTACK, SIG_DFL, SIGABRT, SIGBUS, SIGSEGV, c_int};
 use tracing::Level;
@@ -33,6 +34,37 @@ static EXIT_CODE: AtomicI32 = AtomicI32::new(0);
 
 /// The file that a crash creates.
 static MARKER: OnceLock<CString> = OnceLock::new();
+
+/// The thread that holds the [`ExitLock`], or 0.
+static EXIT_LOCK_OWNER: AtomicUsize = AtomicUsize::new(0);
+
+/// While a thread holds this, a crash in another thread does not end the process. This keeps output from
+/// being cut off in mid-line. It polls, because a signal handler may not use a mutex.
+#[doc(hidden)]
+pub struct ExitLock(());
+
+impl ExitLock {
+    #[must_use]
+    #[allow(unsafe_code, reason = "the standard library's thread ids are not async-signal-safe")]
+    pub fn acquire() -> Self {
+        // SAFETY: it has no preconditions, and is async-signal-safe.
+        let this_thread = unsafe { libc::pthread_self() } as usize;
+        // The thread that crashes may be the owner.
+        while EXIT_LOCK_OWNER
+            .compare_exchange(0, this_thread, Ordering::Acquire, Ordering::Relaxed)
+            .is_err_and(|owner| owner != this_thread)
+        {
+            thread::sleep(Duration::from_millis(1));
+        }
+        Self(())
+    }
+}
+
+impl Drop for ExitLock {
+    fn drop(&mut self) {
+        EXIT_LOCK_OWNER.store(0, Ordering::Release);
+    }
+}
 
 /// From here on a crash is explained on standard error, and the process exits with this code. If the
 /// [`Allocator`] has run out of memory, the code is 1.
@@ -70,6 +102,7 @@ pub(crate) fn create_on_crash(marker: &Path) {
 
 #[allow(unsafe_code, reason = "only system calls are allowed in a signal handler")]
 extern "C" fn say_and_exit(signal: c_int) {
+    let _lock = ExitLock::acquire();
     let is_out_of_memory = allocator::has_failed();
     let text = match TEXTS.get() {
         Some([_, out_of_memory]) if is_out_of_memory => out_of_memory.as_str(),

@@ -7,6 +7,7 @@ use std::{mem, thread};
 
 use anyhow::Context;
 use zeolite_proto::EventRef;
+use zeolite_relay::system::crash::ExitLock;
 
 use super::sink::Sink;
 use crate::commands::terminal;
@@ -28,7 +29,13 @@ impl Lines {
         produce: impl FnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<u64> {
         let (writer, chunks) = sync_channel::<Vec<u8>>(CHUNKS_WAITING_MAX);
-        let write = || chunks.into_iter().try_for_each(|chunk| sink.write_all(&chunk));
+        let write = || {
+            chunks.into_iter().try_for_each(|chunk| {
+                // A damaged page can crash the walk at any moment.
+                let _lock = ExitLock::acquire();
+                sink.write_all(&chunk)
+            })
+        };
         let (events, written) = thread::scope(|scope| {
             let thread = thread::Builder::new().name("output".into()).spawn_scoped(scope, write)?;
             let mut lines = Self { chunk: Vec::new(), writer, events: 0 };
