@@ -19,7 +19,7 @@ use crate::{disk, growth, report, sync, transfer};
 const SHORT_S: u64 = 10;
 const FULL_S: u64 = 40;
 const DISK_JOB_S: u64 = 18;
-const GROWTH_S_PER_100_000: u64 = 6;
+const GROWTH_S_PER_100_000: u64 = 13;
 const SYNC_S_PER_100_000: u64 = 20;
 
 pub fn run_sets(args: &RunArgs) -> anyhow::Result<ExitCode> {
