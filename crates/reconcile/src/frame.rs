@@ -1,8 +1,9 @@
 //! A message in the making, which both roles share.
 
+use crate::expected::Expected;
 use crate::limits::{BUCKETS, FrameLimit, LIST_ITEMS_MAX, SPLIT_BYTES_MIN};
 use crate::message::{Body, Writer};
-use crate::set::{Bound, Edge, Fingerprint, Set, SetItem, Sum};
+use crate::set::{Bound, Edge, Set, SetItem};
 
 /// The message that one side writes while it goes through the ranges of the other's.
 ///
@@ -17,6 +18,7 @@ pub(crate) struct Frame {
     /// The last bound that was written, where the next range in the message begins. The fingerprint
     /// of the rest of a cut frame must begin here, or items in between are never found.
     written: Edge,
+    expected: Expected,
 }
 
 impl Frame {
@@ -31,7 +33,12 @@ impl Frame {
             split_bytes_max: usize::MAX,
             split_bytes: 0,
             written: Edge::START,
+            expected: Expected::default(),
         }
+    }
+
+    pub(crate) fn expecting(limit: FrameLimit, expected: &Expected) -> Self {
+        Self { expected: expected.clone(), ..Self::new(limit) }
     }
 
     /// Adapts to a set that has changed since the last call.
@@ -138,7 +145,7 @@ impl Frame {
             let is_last = at == upper.index;
             let edge = if is_last { *upper } else { set.edge_near(at, slack)? };
             debug_assert!(last.index < edge.index && edge.index.abs_diff(at) <= slack || is_last);
-            self.writer.push(&edge.bound, &Body::Fingerprint(last.fingerprint_to(&edge)));
+            self.push_fingerprint(&last, &edge);
             last = edge;
         }
         Ok(())
@@ -152,25 +159,27 @@ impl Frame {
     ) -> Result<(), S::Error> {
         let mut ends = bucket_ends(lower, upper);
         let mut end = ends.next().expect("there are 16 buckets");
-        let (mut start, mut at) = (lower.index, lower.index);
-        let (mut sum, mut last) = (Sum::ZERO, None);
-        let mut push = |bound: &Bound, sum: &Sum, count: usize| {
-            self.writer.push(bound, &Body::Fingerprint(Fingerprint::new(sum, count)));
-        };
+        let (mut start, mut last) = (*lower, None);
+        let (mut at, mut sum) = (lower.index, lower.sum);
         set.for_each(lower, lower.count_to(upper), &mut |item| {
             if let Some(last) = &last
                 && at == end
             {
-                push(&Bound::between(last, item), &sum, end - start);
-                (start, sum) = (end, Sum::ZERO);
+                let edge = Edge { bound: Bound::between(last, item), index: at, sum };
+                self.push_fingerprint(&start, &edge);
+                start = edge;
                 end = ends.next().expect("the last bucket ends with the range");
             }
             sum = sum.with(&item.id);
             last = Some(*item);
             at += 1;
         })?;
-        push(&upper.bound, &sum, upper.index - start);
+        self.push_fingerprint(&start, &Edge { sum, ..*upper });
         Ok(())
+    }
+
+    fn push_fingerprint(&mut self, lower: &Edge, upper: &Edge) {
+        self.writer.push(&upper.bound, &Body::Fingerprint(self.expected.fingerprint(lower, upper)));
     }
 
     /// Ends a full frame with one fingerprint for everything above the last bound that was written.
@@ -184,7 +193,7 @@ impl Frame {
             // A peer that begins its own range elsewhere could take the fingerprint of nothing for
             // agreement.
             0 => Body::Ids(&[]),
-            _ => Body::Fingerprint(self.written.fingerprint_to(&end)),
+            _ => Body::Fingerprint(self.expected.fingerprint(&self.written, &end)),
         };
         self.writer.push(&end.bound, &body);
         self.written = end;

@@ -2,10 +2,12 @@
 
 use std::collections::HashSet;
 
+use crate::expected::Expected;
 use crate::frame::Frame;
 use crate::limits::{FrameLimit, REST_BYTES_MAX, rounds_max};
 use crate::message::{Body, Ranges, ReconcileError};
 use crate::set::{Bound, Edge, Set};
+use crate::sorted_set::SortedSet;
 
 /// The side that asks. The set, or a later state of it, is passed to each call.
 ///
@@ -21,6 +23,9 @@ pub struct Initiator {
     asked: Bound,
     /// The unread rests of answers, the last range first.
     kept: Vec<Rest>,
+    expected: Expected,
+    /// For each expected item, whether the peer has listed the range that it lies in.
+    is_listed: Vec<bool>,
 }
 
 /// The ranges of an answer that nothing was said about yet.
@@ -50,12 +55,29 @@ pub struct Progress {
 impl Initiator {
     /// An initiator whose messages have at most the bytes that `limit` allows.
     pub fn new(limit: FrameLimit) -> Self {
-        Self { limit, rounds: 0, listed: 0, asked: Bound::INFINITY, kept: Vec::new() }
+        Self::expecting(limit, SortedSet::default())
+    }
+
+    /// An initiator that expects the peer to have `items` and its own set to lack them, for example
+    /// because it has received and rejected them.
+    ///
+    /// It finds the same differences as any other, but need not search for those that it expects.
+    /// A wrong expectation costs as much as one more difference.
+    pub fn expecting(limit: FrameLimit, items: SortedSet) -> Self {
+        Self {
+            limit,
+            rounds: 0,
+            listed: 0,
+            asked: Bound::INFINITY,
+            kept: Vec::new(),
+            is_listed: vec![false; items.len()],
+            expected: Expected::new(items),
+        }
     }
 
     /// The first message: the fingerprints of the set's parts, or its ids if they are few.
     pub fn start<S: Set>(&mut self, set: &S) -> Result<Vec<u8>, S::Error> {
-        let mut frame = Frame::new(self.limit);
+        let mut frame = Frame::expecting(self.limit, &self.expected);
         let end = set.seek(&Edge::START, &Bound::INFINITY)?;
         frame.split(set, &Edge::START, &end)?;
         Ok(frame.finish())
@@ -74,19 +96,21 @@ impl Initiator {
         self.rounds += 1;
         let mut reader = Reader {
             set,
-            frame: Frame::new(self.limit),
+            frame: Frame::expecting(self.limit, &self.expected),
+            expected: &self.expected,
+            is_listed: &mut self.is_listed,
             lower: Edge::START,
             listed: 0,
             progress: Progress::default(),
             needed: HashSet::new(),
         };
         if reader.read(&mut ranges, self.asked).map_err(ReconcileError::Set)? {
-            self.read_kept(&mut reader).map_err(ReconcileError::Set)?;
+            reader.read_kept(&mut self.kept).map_err(ReconcileError::Set)?;
         } else {
             let (answer, lower) = (ranges.rest().to_vec(), ranges.lower());
             self.kept.push(Rest { answer, at: 0, lower, asked: self.asked });
         }
-        let Reader { mut frame, listed, mut progress, .. } = reader;
+        let Reader { mut frame, listed, mut progress, mut needed, .. } = reader;
         self.listed += listed;
         if self.kept.iter().map(|rest| rest.answer.len()).sum::<usize>() > REST_BYTES_MAX {
             self.kept.clear();
@@ -99,22 +123,15 @@ impl Initiator {
                 return Err(ReconcileError::Endless(self.rounds));
             }
             progress.next = Some(next);
+        } else {
+            // All ranges that were not listed have matched, so the peer has their expected items.
+            for (item, is_listed) in self.expected.items().iter().zip(&self.is_listed) {
+                if !is_listed && needed.insert(item.id) {
+                    progress.need.push(item.id);
+                }
+            }
         }
         Ok(progress)
-    }
-
-    /// Goes on with what was kept, as far as there is room.
-    fn read_kept<S: Set>(&mut self, reader: &mut Reader<'_, S>) -> Result<(), S::Error> {
-        while let Some(rest) = self.kept.last_mut() {
-            let mut ranges = Ranges::resume(&rest.answer[rest.at..], rest.lower);
-            if !reader.read(&mut ranges, rest.asked)? {
-                rest.lower = ranges.lower();
-                rest.at = rest.answer.len() - ranges.rest().len();
-                return Ok(());
-            }
-            self.kept.pop();
-        }
-        Ok(())
     }
 }
 
@@ -122,6 +139,8 @@ impl Initiator {
 struct Reader<'s, S> {
     set: &'s S,
     frame: Frame,
+    expected: &'s Expected,
+    is_listed: &'s mut [bool],
     /// Up to where ranges were read.
     lower: Edge,
     listed: u64,
@@ -152,7 +171,9 @@ impl<S: Set> Reader<'_, S> {
             let is_settled = match range.body {
                 Body::Skip => true,
                 _ if is_partial => false,
-                Body::Fingerprint(theirs) => theirs == self.lower.fingerprint_to(&upper),
+                Body::Fingerprint(theirs) => {
+                    theirs == self.expected.fingerprint(&self.lower, &upper)
+                }
                 Body::Ids(theirs) => {
                     self.compare(&upper, theirs)?;
                     true
@@ -170,10 +191,25 @@ impl<S: Set> Reader<'_, S> {
         }
     }
 
+    /// Goes on with what was kept, as far as there is room.
+    fn read_kept(&mut self, kept: &mut Vec<Rest>) -> Result<(), S::Error> {
+        while let Some(rest) = kept.last_mut() {
+            let mut ranges = Ranges::resume(&rest.answer[rest.at..], rest.lower);
+            if !self.read(&mut ranges, rest.asked)? {
+                rest.lower = ranges.lower();
+                rest.at = rest.answer.len() - ranges.rest().len();
+                return Ok(());
+            }
+            kept.pop();
+        }
+        Ok(())
+    }
+
     /// Compares the ids that the peer has up to `upper` with ours.
     fn compare(&mut self, upper: &Edge, theirs: &[[u8; 32]]) -> Result<(), S::Error> {
         let count = self.lower.count_to(upper);
         self.listed += (theirs.len() + count) as u64;
+        self.is_listed[self.expected.indexes(&self.lower, upper)].fill(true);
         if count == 0 {
             self.needed.reserve(theirs.len());
             self.progress.need.reserve(theirs.len());

@@ -35,6 +35,7 @@
 #![warn(missing_docs)]
 #![forbid(unsafe_code)]
 
+mod expected;
 mod frame;
 mod initiator;
 mod intermediary;

@@ -2,6 +2,7 @@
 
 mod conformance;
 mod cut_frames;
+mod expected;
 mod intermediary;
 mod properties;
 #[path = "../support/mod.rs"]

@@ -38,6 +38,11 @@ impl<S> Ours<S> {
     pub(crate) fn over(set: S, frame_bytes_max: usize) -> Self {
         Self { set, frame_bytes_max, initiator: Initiator::new(limit(frame_bytes_max)) }
     }
+
+    pub(crate) fn expecting(self, items: Vec<SetItem>) -> Self {
+        let initiator = Initiator::expecting(limit(self.frame_bytes_max), SortedSet::new(items));
+        Self { initiator, ..self }
+    }
 }
 
 impl<S: Set<Error = Infallible>> Initiates for Ours<S> {
