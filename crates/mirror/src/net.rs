@@ -4,6 +4,7 @@ mod census;
 mod connection;
 mod pool;
 mod records;
+mod rejected;
 mod store;
 mod up_policy;
 mod worker;

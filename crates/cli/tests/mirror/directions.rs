@@ -27,6 +27,23 @@ fn down_gives_the_same_set_and_finds_nothing_again() {
     }
 }
 
+#[test]
+fn rejected_events_add_no_rounds_to_the_final_comparison() {
+    let relay = Relay::start("");
+    let mut factory = Factory::new(9);
+    let reactions: Vec<_> =
+        (0..20).map(|at| factory.draft(0).kind(7).at(BASE + 40 * at).build()).collect();
+    publish(&relay.url, &notes(1, BASE, 1_000));
+    publish(&relay.url, &reactions);
+    for flags in ["--once", r#"--once --filter {"kinds":[1,7],"since":1000}"#] {
+        let accepting = Mirror::new().ok(&relay.url, flags);
+        let rejecting =
+            Mirror::new().ok(&relay.url, &format!("{flags} --set policy.kinds_denied=7"));
+        assert_eq!((&rejecting["stored"], &rejecting["blocked"]), (&json!(1_000), &json!(20)));
+        assert_eq!(rejecting["rounds"], accepting["rounds"], "{flags}");
+    }
+}
+
 /// Up and both: each side gets what it lacks, deletions included, and nothing else.
 #[test]
 fn up_and_both_bring_the_sides_together() {

@@ -14,6 +14,7 @@ use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget
 use super::census::Tally;
 use super::pool::Pool;
 use super::records::Records;
+use super::rejected::Rejected;
 use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep};
 
 /// Items of a set that must be built: 41 bytes each, 41 MB. The mirror splits larger ones into windows
@@ -103,6 +104,7 @@ pub(super) struct StoreWorker<S> {
     followed: Option<mpsc::Sender<Vec<Event>>>,
     /// The latest comparison by NIP-77, once its set is there.
     comparison: Arc<Mutex<Option<Comparison>>>,
+    rejected: Arc<Rejected>,
     pool: Option<Pool>,
     tally: Option<Tally>,
 }
@@ -123,9 +125,24 @@ impl<S: LocalStore> StoreWorker<S> {
         followed: mpsc::Sender<Vec<Event>>,
     ) -> Self {
         let (submissions, submitted) = mpsc::unbounded_channel();
-        tokio::spawn(submit_in_order(Arc::clone(&store), submitted, answers.clone()));
-        let (followed, comparison) = (Some(followed), Arc::default());
-        Self { store, filter, answers, submissions, followed, comparison, pool: None, tally: None }
+        let rejected = Arc::new(Rejected::new(&filter));
+        tokio::spawn(submit_in_order(
+            Arc::clone(&store),
+            submitted,
+            Arc::clone(&rejected),
+            answers.clone(),
+        ));
+        Self {
+            store,
+            filter,
+            answers,
+            submissions,
+            followed: Some(followed),
+            comparison: Arc::default(),
+            rejected,
+            pool: None,
+            tally: None,
+        }
     }
 
     /// Has the store read within the bounds of a pool, and the upstream's events counted.
@@ -167,8 +184,10 @@ impl<S: LocalStore> StoreWorker<S> {
                 }
                 let tally = self.tally.clone();
                 let comparison = Arc::clone(&self.comparison);
+                let rejected = Arc::clone(&self.rejected);
                 self.spawn(set_bytes, move |store, memory| {
-                    let result = reconcile(store, &comparison, step, memory, tally.as_ref());
+                    let result =
+                        reconcile(store, &comparison, &rejected, step, memory, tally.as_ref());
                     Input::Reconciled { id, result }
                 });
             }
@@ -216,6 +235,7 @@ impl<S: LocalStore> StoreWorker<S> {
 fn reconcile<S: LocalStore>(
     store: &S,
     comparison: &Mutex<Option<Comparison>>,
+    rejected: &Rejected,
     step: ReconcileStep,
     memory: Option<OwnedSemaphorePermit>,
     tally: Option<&Tally>,
@@ -225,7 +245,7 @@ fn reconcile<S: LocalStore>(
             let frame = FrameLimit::new(frame_bytes_max);
             let frame = frame.map_err(|error| ReconcileError::Unsupported(error.to_string()))?;
             let mut set = store.set(&filter)?;
-            let mut initiator = Initiator::new(frame);
+            let mut initiator = Initiator::expecting(frame, rejected.take(&filter));
             let first = set(SetStep::Start(&mut initiator))?;
             *comparison.lock() =
                 Some(Comparison { set, initiator, lacks: HashSet::new(), _memory: memory });
@@ -262,15 +282,19 @@ impl Comparison {
 async fn submit_in_order<S: LocalStore>(
     store: Arc<S>,
     mut submitted: mpsc::UnboundedReceiver<Vec<Event>>,
+    rejected: Arc<Rejected>,
     answers: mpsc::UnboundedSender<Input>,
 ) {
     while let Some(events) = submitted.recv().await {
         let ids: Vec<_> = events.iter().map(|event| event.view().id()).collect();
+        let items = events.iter().map(|event| rejected.item(event)).collect();
         let outcomes = store.submit(events).await;
         let answers = answers.clone();
+        let rejected = Arc::clone(&rejected);
         tokio::spawn(async move {
-            let outcomes = ids.into_iter().zip(outcomes.await).collect();
-            _ = answers.send(Input::Ingested(outcomes));
+            let outcomes = outcomes.await;
+            rejected.note(items, &outcomes);
+            _ = answers.send(Input::Ingested(ids.into_iter().zip(outcomes).collect()));
         });
     }
 }
