@@ -99,7 +99,7 @@ pub(crate) fn read_strings<T>(
 ) -> Option<T> {
     let layout = Layout::of(event.kind());
     let content = event.content();
-    let content = str::from_utf8(&content).unwrap_or_default();
+    let content = simdutf8::basic::from_utf8(&content).unwrap_or_default();
     let is_unknown = layout.content == Content::Unknown;
     if is_unknown && is_ciphertext(content) {
         return None;

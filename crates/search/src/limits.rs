@@ -93,9 +93,8 @@ pub(crate) const RECENT_ENTRY_BYTES: usize = 256;
 
 // Indexing.
 
-/// A commit follows after this time, this many events for each thread, or this much memory, whichever is first.
+/// A commit follows after this time or this much memory, whichever is first.
 pub(crate) const COMMIT_PERIOD: Duration = Duration::from_secs(2);
-pub(crate) const COMMIT_EVENTS_MAX: u64 = 50_000;
 pub(crate) const COMMIT_BYTES_MAX: usize = 24 << 20;
 
 /// Fewer events than this wait for more, for up to this time. Each search reads them from the log

@@ -170,11 +170,11 @@ pub(crate) struct Terms<'a> {
 impl<'a> Iterator for Terms<'a> {
     type Item = (u32, &'a str);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let text = self.rest;
-            let mut end = text.bytes().position(|byte| byte == b' ')?;
+            let mut end = find_space(text)?;
             self.rest = &text[end + 1..];
             self.position += 1;
             if text.starts_with(is_paired)
@@ -186,6 +186,27 @@ impl<'a> Iterator for Terms<'a> {
                 return Some((self.position - 1, &text[..end]));
             }
         }
+    }
+}
+
+/// The first 16 bytes as a little-endian number, padded with zeros.
+#[inline]
+pub(crate) fn first_bytes(bytes: &[u8]) -> u128 {
+    u128::from_le_bytes(bytes.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; 16];
+        padded[..bytes.len()].copy_from_slice(bytes);
+        padded
+    }))
+}
+
+/// Tests the first 16 bytes at once (SWAR), since a loop would mispredict the length of each word.
+#[inline]
+fn find_space(text: &str) -> Option<usize> {
+    const ONES: u128 = u128::MAX / 0xff;
+    let zero_at_spaces = first_bytes(text.as_bytes()) ^ (ONES * u128::from(b' '));
+    match zero_at_spaces.wrapping_sub(ONES) & !zero_at_spaces & (ONES << 7) {
+        0 => memchr::memchr(b' ', text.as_bytes()),
+        spaces => Some(spaces.trailing_zeros() as usize / 8),
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use foldhash::fast::RandomState;
 use zeolite_proto::{EventRef, Filter, TagStr, Timestamp};
 use zeolite_store::{Scan, ScanState, SliceBudget};
 
@@ -31,7 +32,7 @@ pub(super) fn followed_by(list: EventRef<'_>) -> impl Iterator<Item = u64> {
 
 /// By short key. Only keys with a profile have an entry, so lists of invented keys take no memory.
 #[derive(Default)]
-pub(super) struct Followers(HashMap<u64, Tally>);
+pub(super) struct Followers(HashMap<u64, Tally, RandomState>);
 
 #[derive(Clone, Copy, Default)]
 struct Tally {

@@ -16,8 +16,8 @@ use super::indexer::check_open;
 use super::{Result, SearchIndex};
 use crate::document::Document;
 use crate::limits::{
-    BACKLOG_EVENTS_PER_THREAD, COMMIT_BYTES_MAX, COMMIT_EVENTS_MAX, COMMIT_PERIOD,
-    INDEXER_THREADS_MAX, SLICE_BYTES, SLICE_EVENTS,
+    BACKLOG_EVENTS_PER_THREAD, COMMIT_BYTES_MAX, COMMIT_PERIOD, INDEXER_THREADS_MAX, SLICE_BYTES,
+    SLICE_EVENTS,
 };
 
 /// Indexes the wanted events above `after`, and returns the last `Seq` that it has read. That may be
@@ -34,7 +34,7 @@ pub(super) fn add_segments(
         index,
         is_wanted,
         through: after,
-        end: end.min(after + threads * COMMIT_EVENTS_MAX),
+        end,
         deadline: Instant::now() + COMMIT_PERIOD,
         // A text of unique short words takes a multiple of its size.
         record_bytes_left: index.space.spare_bytes() / 4,

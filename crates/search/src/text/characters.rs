@@ -16,7 +16,10 @@ use icu_properties::props::{
     RegionalIndicator, Script,
 };
 use icu_properties::{CodePointMapData, CodePointSetData};
-use unicode_normalization::char::{decompose_canonical, is_combining_mark};
+use unicode_normalization::char::{
+    canonical_combining_class, decompose_canonical, is_combining_mark,
+};
+use unicode_normalization::{IsNormalized, is_nfkc_quick};
 
 /// Characters are classified a page at a time, when a text first has one of them. The pages cover
 /// the first two planes, with 2 MiB at most.
@@ -57,9 +60,16 @@ pub(super) enum Case {
     Digit,
 }
 
-impl Class {
-    pub(super) fn of(character: char) -> Self {
-        static TABLE: [OnceLock<Box<[Class]>>; PAGES] = [const { OnceLock::new() }; PAGES];
+#[derive(Clone, Copy)]
+struct Properties {
+    class: Class,
+    is_stable: bool,
+}
+
+impl Properties {
+    #[inline]
+    fn of(character: char) -> Self {
+        static TABLE: [OnceLock<Box<[Properties]>>; PAGES] = [const { OnceLock::new() }; PAGES];
         let number = character as usize / PAGE_CHARS;
         let Some(page) = TABLE.get(number) else { return Self::look_up(character) };
         let page = page.get_or_init(|| {
@@ -68,6 +78,27 @@ impl Class {
             characters.map(Self::look_up).collect()
         });
         page[character as usize % PAGE_CHARS]
+    }
+
+    #[cold]
+    fn look_up(character: char) -> Self {
+        let is_stable = canonical_combining_class(character) == 0
+            && is_nfkc_quick(std::iter::once(character)) == IsNormalized::Yes;
+        Self { class: Class::look_up(character), is_stable }
+    }
+}
+
+/// The quick check for NFKC (UAX #15). Most words have only stable characters, which need no context.
+pub(super) fn is_normalised(word: &str) -> bool {
+    word.is_ascii()
+        || word.chars().all(|character| Properties::of(character).is_stable)
+        || is_nfkc_quick(word.chars()) == IsNormalized::Yes
+}
+
+impl Class {
+    #[inline]
+    pub(super) fn of(character: char) -> Self {
+        Properties::of(character).class
     }
 
     fn look_up(character: char) -> Self {

@@ -2,10 +2,10 @@
 
 use std::hint::select_unpredictable;
 
-use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfkc_quick};
+use unicode_normalization::UnicodeNormalization;
 
-use super::BREAK;
-use super::characters::{Case, Class};
+use super::characters::{Case, Class, is_normalised};
+use super::{BREAK, find_space};
 use crate::limits::{PART_CHARS_MIN, PARTS_MAX, UNITS_BYTES_MAX, WORD_CHARS_MAX};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -68,9 +68,9 @@ impl Tokeniser {
     pub(super) fn push_str(&mut self, mut text: &str) {
         while !text.is_empty() && self.room() > 0 {
             text = self.push_plain_words(text);
-            let end = text.bytes().position(|byte| byte == b' ').map_or(text.len(), |at| at + 1);
+            let end = find_space(text).map_or(text.len(), |at| at + 1);
             let (word, rest) = text.split_at(end);
-            if word.is_ascii() || is_nfkc_quick(word.chars()) == IsNormalized::Yes {
+            if is_normalised(word) {
                 self.push_while_there_is_room(word.chars());
             } else {
                 self.push_normalised(word);
@@ -150,7 +150,8 @@ impl Tokeniser {
                 if self.previous == Previous::PairedApart {
                     self.units.extend([BREAK, ' ']);
                 }
-                self.units.extend([character, ' ']);
+                self.units.push(character);
+                self.units.push(' ');
                 self.previous = Previous::Paired;
             }
             // After a Latin letter, or without a letter, it is a decoration.
@@ -327,6 +328,9 @@ mod tests {
             let text: String = (0..300).map(|_| PIECES[rng.random_range(0..20)]).collect();
             let units = crate::text::Text::new(&text);
             assert_eq!(units.term_count(), units.terms().count());
+            for (at, _) in text.char_indices() {
+                assert_eq!(find_space(&text[at..]), text[at..].find(' '));
+            }
             for mode in [Mode::Bounded, Mode::Exact] {
                 let (mut fast, mut slow) = (Tokeniser::new(mode, 0), Tokeniser::new(mode, 0));
                 fast.push_str(&text);

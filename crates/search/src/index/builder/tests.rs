@@ -23,34 +23,48 @@ fn tantivy_document(entry: &Entry<'_>) -> TantivyDocument {
     document
 }
 
-#[test]
-fn files_are_the_same_as_from_tantivys_writer() {
+/// Writes texts and their keys with both writers.
+fn assert_same_files(entries: impl Iterator<Item = (String, Vec<u32>, u64)>) {
     use SegmentComponent::{FastFields, FieldNorms, Positions, Postings, Store, Terms};
-    const PIECES: [&str; 10] = [" ", " the ", ",", "a", "bc", "defghij", "7", "я", "東", "🌋"];
 
     let index = Index::create_in_ram(schema());
     index.tokenizers().register(TOKENIZER, RawTokenizer::default());
-    let seq = index.schema().get_field("seq").unwrap();
+    let (ours, theirs) = (index.new_segment(), index.new_segment());
+    let mut builder = SegmentBuilder::new(ours.clone()).unwrap();
+    let mut writer = SegmentWriter::for_segment(1 << 20, theirs.clone()).unwrap();
+    for (text, keys, seq) in entries {
+        let mut columns = TantivyDocument::new();
+        columns.add_u64(index.schema().get_field("seq").unwrap(), seq);
+        let entry = Entry { text: &Text::new(&text), keys, columns };
+        builder.add(&entry).unwrap();
+        let document = tantivy_document(&entry);
+        writer.add_document(AddOperation { opstamp: 0, document }).unwrap();
+    }
+    assert_eq!(builder.finish().unwrap().max_doc(), writer.max_doc());
+    writer.finalize().unwrap();
+    for file in [FastFields, FieldNorms, Positions, Postings, Store, Terms] {
+        let read = |of: &Segment| of.open_read(file.clone()).unwrap().read_bytes().unwrap();
+        assert_eq!(read(&ours), read(&theirs), "{:?}", ours.relative_path(file.clone()));
+    }
+}
+
+#[test]
+fn files_are_the_same_as_from_tantivys_writer() {
+    const PIECES: [&str; 10] = [" ", " the ", ",", "a", "bc", "defghij", "7", "я", "東", "🌋"];
+
     run_seeds("files_are_the_same_as_from_tantivys_writer", 20, |rng| {
-        let (ours, theirs) = (index.new_segment(), index.new_segment());
-        let mut builder = SegmentBuilder::new(ours.clone()).unwrap();
-        let mut writer = SegmentWriter::for_segment(1 << 20, theirs.clone()).unwrap();
-        for _ in 0..[1, 2, 300][rng.random_range(0..3)] {
+        assert_same_files((0..[1, 2, 300][rng.random_range(0..3)]).map(|_| {
             let pieces = if rng.random_ratio(1, 50) { 2_000 } else { 1 << rng.random_range(0..7) };
-            let text: String = (1..pieces).map(|_| PIECES[rng.random_range(0..10)]).collect();
-            let mut columns = TantivyDocument::new();
-            columns.add_u64(seq, rng.random());
-            let keys = vec![0, rng.random_range(1..50), rng.random_range(50..1 << 24)];
-            let entry = Entry { text: &Text::new(&text), keys, columns };
-            builder.add(&entry).unwrap();
-            let document = tantivy_document(&entry);
-            writer.add_document(AddOperation { opstamp: 0, document }).unwrap();
-        }
-        assert_eq!(builder.finish().unwrap().max_doc(), writer.max_doc());
-        writer.finalize().unwrap();
-        for file in [FastFields, FieldNorms, Positions, Postings, Store, Terms] {
-            let read = |of: &Segment| of.open_read(file.clone()).unwrap().read_bytes().unwrap();
-            assert_eq!(read(&ours), read(&theirs), "{:?}", ours.relative_path(file.clone()));
-        }
+            let text = (1..pieces).map(|_| PIECES[rng.random_range(0..10)]).collect();
+            (text, vec![0, rng.random_range(1..50), rng.random_range(50..1 << 24)], rng.random())
+        }));
     });
+}
+
+#[test]
+fn files_are_the_same_with_more_terms_than_16_bits_can_number() {
+    assert_same_files((0..660).map(|seq| {
+        let words: Vec<_> = (100 * seq..100 * seq + 110).map(|word| word.to_string()).collect();
+        (words.join(" ") + " common", vec![0], seq)
+    }));
 }

@@ -7,12 +7,12 @@ use tantivy::DocId;
 use tantivy::fieldnorm::FieldNormReader;
 use tantivy::postings::{FieldSerializer, InvertedIndexSerializer};
 
-use super::vocabulary::Vocabulary;
+use super::vocabulary::{NO_TERM, Vocabulary};
 use crate::index::schema::{Length, TEXT, code_prefix};
 use crate::text::Text;
 
-/// Fills the positions at which a text has no term.
-const NO_TERM: u32 = u32::MAX;
+/// Stands for a term number that needs more than 16 bits. Common terms occur early, and get low numbers.
+const RARE: u16 = u16::MAX;
 
 /// The sort handles a part of the terms at a time, so that its buffer is smaller than the texts.
 const PASSES: usize = 4;
@@ -21,9 +21,11 @@ const PASSES: usize = 4;
 pub(super) struct Texts {
     vocabulary: Vocabulary,
     /// The term at each position of each text.
-    words: Vec<u32>,
-    /// By entry: its part of `words`.
-    texts: Vec<(Range<usize>, Length)>,
+    words: Vec<u16>,
+    /// The number of each [`RARE`] word, in order.
+    rare: Vec<u32>,
+    /// By entry: how many of `words` it has.
+    texts: Vec<(u32, Length)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -39,21 +41,50 @@ impl Texts {
         let (start, length) = (self.words.len(), Length::of(terms));
         for (position, term) in text.terms() {
             while self.words.len() < start + position as usize {
-                self.words.push(NO_TERM);
+                self.push(NO_TERM);
             }
-            self.words.push(self.vocabulary.number(code_prefix(term).unwrap_or(term), length));
+            let term = code_prefix(term).unwrap_or(term);
+            let number = self.vocabulary.number(text.as_str(), term, length);
+            self.push(number);
         }
-        self.texts.push((start..self.words.len(), length));
+        self.texts.push(((self.words.len() - start) as u32, length));
         terms
     }
 
+    fn push(&mut self, term: u32) {
+        let word = u16::try_from(term).unwrap_or(RARE);
+        self.words.push(word);
+        if word == RARE {
+            self.rare.push(term);
+        }
+    }
+
+    /// Visits each position of each text with the number of its term.
+    fn for_each_word(&self, mut visit: impl FnMut(usize, Occurrence)) {
+        let (mut rest, mut rare) = (&self.words[..], self.rare.iter());
+        for (doc, (count, length)) in (0..).zip(&self.texts) {
+            let words = rest.split_off(..*count as usize).expect("the text's words were pushed");
+            for (position, word) in (0..).zip(words) {
+                let term = match *word {
+                    RARE => *rare.next().expect("a rare word has a number"),
+                    term => term.into(),
+                };
+                visit(
+                    term as usize,
+                    Occurrence { doc, position: length.stored_position(position) },
+                );
+            }
+        }
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
-        let word_bytes = size_of::<u32>() + size_of::<Occurrence>() / PASSES;
-        self.vocabulary.memory_bytes() + self.words.len() * word_bytes + size_of_val(&*self.texts)
+        let word_bytes = size_of::<u16>() + size_of::<Occurrence>() / PASSES;
+        let words = self.words.len() * word_bytes + size_of_val(&*self.rare);
+        self.vocabulary.memory_bytes() + words + size_of_val(&*self.texts)
     }
 
     pub(super) fn write(
-        mut self,
+        self,
         postings: &mut InvertedIndexSerializer,
         lengths: FieldNormReader,
     ) -> io::Result<()> {
@@ -61,16 +92,16 @@ impl Texts {
         if terms.is_empty() {
             return Ok(());
         }
-        let starts = renumber(&mut self.words, &terms);
+        let starts = self.starts(&terms);
         let total = starts[terms.len()];
         let mut field = postings.new_field(TEXT, total.into(), Some(lengths))?;
-        let (mut occurrences, mut positions) = (Vec::new(), Vec::new());
+        let (mut buffer, mut positions) = (Vec::new(), Vec::new());
         let mut first = 0;
         while first < terms.len() {
             let base = starts[first];
             let pass_end = total.min(base + total.div_ceil(PASSES as u32));
             let end = starts.partition_point(|start| *start < pass_end);
-            self.sort(first..end, &starts, &mut occurrences);
+            let occurrences = self.sort(&terms, first..end, &starts, &mut buffer);
             for ((term, _), bounds) in terms[first..end].iter().zip(starts[first..].array_windows())
             {
                 let [from, to] = bounds.map(|bound| (bound - base) as usize);
@@ -81,39 +112,41 @@ impl Texts {
         field.close()
     }
 
-    /// Fills `sorted` with the occurrences of these terms, by term and then by entry.
-    fn sort(&self, terms: Range<usize>, starts: &[u32], sorted: &mut Vec<Occurrence>) {
-        let base = starts[terms.start];
-        sorted.resize((starts[terms.end] - base) as usize, Occurrence::default());
-        let mut slots: Vec<_> = starts[terms.clone()].iter().map(|start| start - base).collect();
-        for (doc, (words, length)) in (0..).zip(&self.texts) {
-            for (position, term) in (0..).zip(&self.words[words.clone()]) {
-                if let Some(slot) = slots.get_mut((*term as usize).wrapping_sub(terms.start)) {
-                    let position = length.stored_position(position);
-                    sorted[*slot as usize] = Occurrence { doc, position };
-                    *slot += 1;
-                }
-            }
+    /// How many words precede each of the sorted `terms`, followed by the total.
+    fn starts(&self, terms: &[(&[u8], u32)]) -> Vec<u32> {
+        let mut counts = vec![0; terms.len() + 1];
+        self.for_each_word(|term, _| counts[term] += 1);
+        let mut starts = vec![0; terms.len() + 1];
+        for (rank, (_, number)) in terms.iter().enumerate() {
+            starts[rank + 1] = starts[rank] + counts[*number as usize];
         }
+        starts
     }
-}
 
-/// Replaces each term's number with its rank among the sorted `terms`. Returns how many words precede
-/// each term in that order, followed by the total.
-fn renumber(words: &mut [u32], terms: &[(&[u8], u32)]) -> Vec<u32> {
-    let mut ranks = vec![0; terms.len()];
-    for (rank, (_, number)) in (0..).zip(terms) {
-        ranks[*number as usize] = rank;
+    /// The occurrences of a part of the terms, by term and then by entry.
+    fn sort<'b>(
+        &self,
+        terms: &[(&[u8], u32)],
+        part: Range<usize>,
+        starts: &[u32],
+        buffer: &'b mut Vec<Occurrence>,
+    ) -> &'b [Occurrence] {
+        // All other terms overwrite slot 0. Skipping them would take an unpredictable branch.
+        let first_slot = |rank: usize| 1 + starts[rank] - starts[part.start];
+        let mut slots = vec![0; terms.len() + 1];
+        for rank in part.clone() {
+            let (_, number) = terms[rank];
+            slots[number as usize] = first_slot(rank);
+        }
+        buffer.resize(first_slot(part.end) as usize, Occurrence::default());
+        let sorted = buffer.as_mut_slice();
+        self.for_each_word(|term, occurrence| {
+            let slot = &mut slots[term];
+            sorted[*slot as usize] = occurrence;
+            *slot += u32::from(*slot != 0);
+        });
+        &sorted[1..]
     }
-    let mut starts = vec![0; terms.len() + 1];
-    for word in words.iter_mut().filter(|word| **word != NO_TERM) {
-        *word = ranks[*word as usize];
-        starts[*word as usize + 1] += 1;
-    }
-    for at in 1..starts.len() {
-        starts[at] += starts[at - 1];
-    }
-    starts
 }
 
 /// `positions` is scratch space.

@@ -5,6 +5,10 @@ use std::collections::HashMap;
 use foldhash::fast::RandomState;
 
 use crate::index::schema::Length;
+use crate::text::first_bytes;
+
+/// The number for positions at which a text has no term.
+pub(super) const NO_TERM: u32 = 0;
 
 /// Nearly all terms fit, so that a lookup reads nothing but its slot in the table.
 const INLINE_BYTES: usize = 16;
@@ -22,17 +26,21 @@ pub(super) struct Vocabulary {
 }
 
 impl Vocabulary {
-    /// The number of a term in a text of this length. New terms get consecutive numbers.
+    /// The number of `term`, which is a slice of `text`. New terms get consecutive numbers from 1.
     #[inline]
-    pub(super) fn number(&mut self, term: &str, length: Length) -> u32 {
-        let (next, suffix) = (self.len() as u32, length.suffix());
+    pub(super) fn number(&mut self, text: &str, term: &str, length: Length) -> u32 {
+        let (next, suffix) = (self.len() as u32 + 1, length.suffix());
         if term.len() >= INLINE_BYTES {
             return *self.longer.entry([term, suffix].concat()).or_insert_with_key(|key| {
                 self.longer_bytes += size_of::<String>() + key.len();
                 next
             });
         }
-        let key = padded(term.as_bytes()) | padded(suffix.as_bytes()) << (8 * term.len());
+        // Reading past the term and masking the excess needs no branch on its length.
+        let start = term.as_ptr().addr() - text.as_ptr().addr();
+        let bits = 8 * term.len();
+        let suffix = suffix.bytes().next().map_or(0, u128::from);
+        let key = (first_bytes(&text.as_bytes()[start..]) & !(u128::MAX << bits)) | suffix << bits;
         *self.inline.entry(key.to_le_bytes()).or_insert(next)
     }
 
@@ -55,20 +63,4 @@ impl Vocabulary {
         terms.sort_unstable();
         terms
     }
-}
-
-/// Up to 16 bytes as a little-endian number. Overlapping reads of both ends save a call to `memcpy`.
-#[inline]
-fn padded(bytes: &[u8]) -> u128 {
-    if let Some((first, last)) = bytes.first_chunk().zip(bytes.last_chunk()) {
-        let [first, last] = [first, last].map(|end| u128::from(u64::from_le_bytes(*end)));
-        return first | last << (8 * (bytes.len() - 8));
-    }
-    if let Some((first, last)) = bytes.first_chunk().zip(bytes.last_chunk()) {
-        let [first, last] = [first, last].map(|end| u64::from(u32::from_le_bytes(*end)));
-        return (first | last << (8 * (bytes.len() - 4))).into();
-    }
-    let Some(last) = bytes.len().checked_sub(1) else { return 0 };
-    let byte = |at: usize| u32::from(bytes[at]) << (8 * at);
-    (byte(0) | byte(last / 2) | byte(last)).into()
 }
