@@ -60,6 +60,21 @@ fn selected_job_runs_alone_on_a_kept_store() {
 }
 
 #[test]
+fn other_relay_is_measured_on_its_compacted_store() {
+    let rig = Rig::new();
+    rig.good_engine("peer");
+    let file = rig.path("peer.engine.toml");
+    let commands = "import = ['cp', '{file}', '{dir}/data']\n\
+                    compact = ['sh', '-c', 'head -c 100000 {dir}/data > {file}']\n";
+    fs::write(&file, fs::read_to_string(&file).unwrap() + commands).unwrap();
+    let args = ["disk:probe", "--engine", "peer", "--engine-file", "peer.engine.toml"];
+    let Some(mut rows) = measure(&rig, &args) else { return };
+    rows.retain(|row| row.engine.name == "peer");
+    let store_mb = value(&rows, "probe", "figures.store_mb").unwrap();
+    assert!((0.1..0.2).contains(&store_mb), "{store_mb}");
+}
+
+#[test]
 fn client_is_timed_beside_each_kind_of_work() {
     let Some(rows) = measure(&Rig::new(), &["disk-beside"]) else { return };
     assert_eq!(rows.iter().filter(|row| row.value("figures.query_p99_ms").is_some()).count(), 6);
