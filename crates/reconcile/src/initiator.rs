@@ -61,8 +61,8 @@ impl Initiator {
     /// An initiator that expects the peer to have `items` and its own set to lack them, for example
     /// because it has received and rejected them.
     ///
-    /// It finds the same differences as any other, but need not search for those that it expects.
-    /// A wrong expectation costs as much as one more difference.
+    /// The reported differences are the same as with [`Self::new`], but the expected ones take no
+    /// extra rounds to find. A wrong expectation costs as much as one more difference.
     pub fn expecting(limit: FrameLimit, items: SortedSet) -> Self {
         Self {
             limit,

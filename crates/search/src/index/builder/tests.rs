@@ -23,7 +23,7 @@ fn tantivy_document(entry: &Entry<'_>) -> TantivyDocument {
     document
 }
 
-/// Writes texts and their keys with both writers.
+/// Each entry is a text, its keys and its `Seq`.
 fn assert_same_files(entries: impl Iterator<Item = (String, Vec<u32>, u64)>) {
     use SegmentComponent::{FastFields, FieldNorms, Positions, Postings, Store, Terms};
 
