@@ -204,7 +204,7 @@ fn roles_and_the_relays_key_outlive_administration_and_copies() {
 
 #[test]
 fn guests_codes_roles_and_bans_of_a_released_private_relay_stay_in_force() {
-    ["8-4d834a8", "9-76b645e", "9-8f24512"].into_iter().for_each(check_private_relay);
+    ["8-4d834a8", "9-76b645e", "9-8f24512", "9-14d4c5a"].into_iter().for_each(check_private_relay);
 }
 
 fn check_private_relay(name: &str) {
@@ -227,6 +227,39 @@ fn check_private_relay(name: &str) {
         let answer = relay.client().try_publish(&factory.note(author, TIME, "a later note"));
         assert_eq!(answer.expect("an answer").1, expected);
     }
+}
+
+#[test]
+fn relay_keeps_the_arrivals_in_a_released_eviction_file() {
+    let dir = unpack("9-14d4c5a");
+    let arrivals = || events(&dir, "store/eviction.json")[0]["arrivals"].clone();
+    let before = arrivals();
+    let mut relay = dir.serve("store --set store.events_bytes_max=1GiB");
+    relay.signal("TERM");
+    relay.wait();
+    assert!(!relay.log().contains("eviction.json"), "{}", relay.log());
+    assert!(!before[0].is_null() && arrivals()[0] == before[0], "{before}");
+}
+
+#[test]
+fn mirror_resumes_from_a_released_record() {
+    let dir = unpack("9-14d4c5a");
+    dir.ok("import exported.ndjson --protected --db upstream");
+    let upstream = dir.serve("upstream");
+    let skips_history = |db: &str| {
+        let line = format!("--from {} --db {db} --once --mode req --json", upstream.url);
+        let ran = CommandOutput::of(&mut dir.command_of(MIRROR, &line));
+        assert_eq!(ran.code, 0, "{ran:?}");
+        ran.json()["findings"].to_string().contains("past_not_read")
+    };
+    assert!(!skips_history("fresh"));
+    // A record is named after its upstream's URL, and this upstream has another port.
+    let [(fresh, _), (_, record)] = ["fresh/mirrors", "store/mirrors"].map(|records| {
+        let mut files = files(&dir.path(records)).into_iter();
+        files.find(|(path, _)| path.extension().is_some_and(|it| it == "json")).expect("a record")
+    });
+    fs::write(dir.path("store/mirrors").join(fresh.file_name().unwrap()), record).unwrap();
+    assert!(skips_history("store"));
 }
 
 #[test]
