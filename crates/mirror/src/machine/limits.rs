@@ -30,8 +30,8 @@ pub(super) const LISTED_IDS_MAX: usize = 1 << 20;
 /// Rounds of one window in one catch-up until what is left counts as unexplained.
 pub(super) const ROUNDS_MAX: u32 = 12;
 
-/// Windows that are read page by page at the same time.
-pub(super) const PAGES_IN_FLIGHT_MAX: usize = 4;
+/// Windows that are read page by page at the same time: as many as there are requests by id.
+pub(super) const PAGES_IN_FLIGHT_MAX: usize = 8;
 
 /// Bytes of a reconciliation message to a relay, before its `max_message_length` bounds it further.
 /// Hex doubles it, so 60,000 pass limits of 128 KiB.

@@ -78,6 +78,8 @@ struct Advances {
     seconds: u64,
     /// The latest was smaller than the relay can make them.
     was_short: bool,
+    /// The latest was at least half full. Hidden events make nearly every page a little short.
+    was_large: bool,
 }
 
 #[derive(Debug)]
@@ -226,7 +228,7 @@ impl Pager {
         let is_steady =
             self.advances.count >= 2 && !self.steadiness.is_doubted() && self.limit.is_none();
         let is_long = self.cursor - self.since() > kept.checked_mul(2)?;
-        if !matches!(self.step, Step::Page) || !is_steady || self.advances.was_short || !is_long {
+        if !matches!(self.step, Step::Page) || !is_steady || !self.advances.was_large || !is_long {
             return None;
         }
         let (older, newer) = self.window.span.cut(self.cursor - kept);
@@ -412,7 +414,9 @@ impl Pager {
         self.known.retain(|(time, _)| time.0 <= self.until);
         self.advances.count += 1;
         self.advances.seconds = (newest - oldest).max(1);
-        self.advances.was_short = page.places() < page.limit.min(known.largest_answer());
+        let full = page.limit.min(known.largest_answer());
+        self.advances.was_short = page.places() < full;
+        self.advances.was_large = 2 * page.places() >= full;
         // Also after a short page: small ones overlap too little to show that a relay loses events.
         let grown = self.limit.map(|limit| limit * LIMIT_GROWTH);
         self.limit = grown.filter(|limit| *limit < sizes.usual);
