@@ -1,4 +1,7 @@
-//! Decides what a mirror does, without any IO. `docs/internals/mirror.md` shows the parts.
+//! Decides what a mirror does, without any IO.
+//!
+//! A mirror first opens its live subscription, so that no event is missed while it catches up. It then follows new
+//! events, and catches up again after every disconnect and every `audit_s` seconds.
 //!
 //! Carry out each [`Effect`] that [`Machine::poll`] returns until it returns `None`. Then wait for the
 //! next [`Input`], pass it to [`Machine::handle`] and poll again. Several inputs may be handled before
@@ -14,7 +17,7 @@
 //! | `peer` | one relay: its connection, limits and faults. With `--into`, `into_relay` has a second |
 //! | `catch_up` | which window is compared, read or offered next |
 //! | `transfers` | the events under way, and why one side lacks an event |
-//! | `coverage`, `memory` | which spans were read; with the peer's habits they make the `record` |
+//! | `coverage`, `memory` | which spans were read or compared; with the peer's habits they make the `record` |
 //! | `delivery` | in a restore, which events the upstream has, and why it lacks the others |
 //! | `verdict` | what was observed, and what follows from it |
 //! | `strategy` | how much is asked and how long is waited: all that tells a collector's visit from a mirror |
@@ -37,6 +40,7 @@ mod peer;
 mod progress;
 mod recent_ids;
 mod record;
+mod rejections;
 mod reports;
 mod schedule;
 mod scope;
@@ -74,6 +78,7 @@ use into_relay::IntoRelay;
 use limits::FRUITLESS_CONNECTIONS_MAX;
 use memory::Memory;
 use peer::Peer;
+use rejections::Note;
 use schedule::Schedule;
 use scope::Scope;
 use strategy::Strategy;
@@ -147,7 +152,7 @@ impl Machine {
     pub fn new(mut settings: Settings, seed: u32) -> Self {
         settings.filter.limit = None;
         let scope = Scope::new(&settings);
-        let strategy = Strategy::of_mirror(&settings, true);
+        let strategy = Strategy::of_mirror(&settings);
         let mut peer = Peer::new(&settings, scope.clone(), jitter(seed));
         peer.set_strategy(&strategy);
         if settings.dir.is_down() && !settings.is_bounded() {
@@ -181,10 +186,11 @@ impl Machine {
 
     /// A mirror between two relays. The second one is [`Side::Into`].
     pub fn between_relays(settings: Settings, seed: u32) -> Self {
-        let machine = Self::new(settings, seed);
+        let mut machine = Self::new(settings, seed);
         let into = IntoRelay::new(&machine.settings, &machine.scope, jitter(seed));
-        let strategy = Strategy::of_mirror(&machine.settings, false);
-        Self { into: Some(Box::new(into)), is_local_lost: true, strategy, ..machine }
+        machine.transfers.has_store = false;
+        machine.keep_no_outlines();
+        Self { into: Some(Box::new(into)), is_local_lost: true, ..machine }
     }
 
     pub fn settings(&self) -> &Settings {
@@ -247,10 +253,14 @@ impl Machine {
     }
 
     fn work(&mut self) -> (&mut CatchUp, Work<'_>) {
-        let Self {
-            catch_up, strategy, peer, transfers, coverage, evidence, last_comparison, ..
-        } = self;
-        (catch_up, Work { strategy, peer, transfers, coverage, evidence, last_comparison })
+        let (catch_up, _, work) = self.parts();
+        (catch_up, work)
+    }
+
+    fn parts(&mut self) -> (&mut CatchUp, &mut Memory, Work<'_>) {
+        let Self { strategy, peer, transfers, coverage, evidence, last_comparison, .. } = self;
+        let work = Work { strategy, peer, transfers, coverage, evidence, last_comparison };
+        (&mut self.catch_up, &mut self.memory, work)
     }
 }
 
@@ -267,10 +277,12 @@ impl Machine {
         self.coverage.unshown_kinds = record.unshown_kinds;
         self.memory.restore(record.state);
         self.transfers.ledger.restore(&record.ids);
+        for (note, events) in record.rejections {
+            self.evidence.add_times(note.into_observation(), events);
+        }
         // Older programs keep no sample, and their list cannot be checked without one.
-        if record.ids.withheld_sample.is_empty() && !record.ids.withheld.is_empty() {
-            self.transfers.ledger.clear(Mark::Withheld);
-            self.coverage.forget_outlines();
+        if record.ids.withheld_sample.is_empty() {
+            self.work().1.retry(Mark::Withheld);
         }
     }
 
@@ -283,6 +295,7 @@ impl Machine {
             unshown_kinds: self.coverage.unshown_kinds.clone(),
             state: self.memory.state(&self.transfers),
             ids: self.transfers.ledger.lists(),
+            rejections: Note::all_of(&self.evidence),
         }
     }
 
@@ -296,8 +309,7 @@ impl Machine {
     pub(crate) fn forget(&mut self, span: Span) {
         self.coverage.forget(span);
         self.transfers.ledger.clear(Mark::Outdated);
-        // A fetched event has this mark if it arrived by another route meanwhile.
-        self.transfers.ledger.clear(Mark::Blocked);
+        self.retry_blocked();
         self.transfers.forget_settled();
         if span == Span::ALL {
             self.change_rules(true);
@@ -307,10 +319,26 @@ impl Machine {
     /// Notes that the local side may accept events that it has refused, or that it has evicted.
     pub(crate) fn change_rules(&mut self, has_evicted: bool) {
         self.coverage.note_change();
-        if self.memory.change_rules(has_evicted, &mut self.coverage, &mut self.transfers) {
+        let (_, memory, mut work) = self.parts();
+        if memory.change_rules(has_evicted, &mut work) {
             self.restart_catch_up();
             self.is_stale = true;
         }
+    }
+
+    /// Makes the next comparison fetch the events that the local side has rejected.
+    pub(crate) fn retry_blocked(&mut self) {
+        self.work().1.retry(Mark::Blocked);
+    }
+
+    /// Makes the next comparison treat every difference as new.
+    pub(crate) fn retry_all(&mut self) {
+        self.work().1.retry_all();
+    }
+
+    /// For a local side that does not report its removals.
+    pub(crate) fn keep_no_outlines(&mut self) {
+        self.strategy.keeps_outlines = false;
     }
 
     /// Adds the time of the live subscription to the coverage, in steps or all of it.
@@ -430,6 +458,7 @@ impl Machine {
 
     fn ingested(&mut self, outcomes: &[(EventId, Outcome)]) {
         self.transfers.settle(outcomes, self.peer.now());
+        let wall = self.peer.wall();
         for (id, outcome) in outcomes {
             let outcome = match outcome {
                 // A policy program that does not answer has said nothing about the event.
@@ -443,7 +472,7 @@ impl Machine {
                 }
                 outcome => outcome,
             };
-            let Some(entry) = self.transfers.note_ingested(id, outcome) else { continue };
+            let Some(entry) = self.transfers.note_ingested(id, outcome, wall) else { continue };
             if self.missed_live.take_if(|missed| missed == id).is_some()
                 && matches!(outcome, Outcome::Stored)
             {

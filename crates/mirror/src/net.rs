@@ -4,7 +4,6 @@ mod census;
 mod connection;
 mod pool;
 mod records;
-mod rejected;
 mod store;
 mod up_policy;
 mod worker;

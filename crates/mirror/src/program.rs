@@ -46,6 +46,13 @@ impl ProgramFile {
     }
 }
 
+/// A text that changes with a plugin's command, and with every file that the command names.
+pub fn revision(command: &str) -> String {
+    let words = command.split([' ', '=', '"', '\'']).filter_map(ProgramFile::of);
+    let times: Vec<_> = words.filter(|it| it.path.is_file()).map(|it| it.modified).collect();
+    format!("{command} {times:?}")
+}
+
 fn modified(path: &Path) -> Option<SystemTime> {
     path.metadata().and_then(|file| file.modified()).ok()
 }

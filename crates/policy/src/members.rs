@@ -150,6 +150,14 @@ impl Members<'_> {
         others + moderation.guests.count().saturating_sub(denied.len())
     }
 
+    /// The newest guest stands for all, since every join makes a new one.
+    pub(crate) fn checksum(&self) -> u64 {
+        let Self { moderation, follows, .. } = self;
+        let guest = moderation.guests.newest(1);
+        let keys = moderation.allowed_pubkeys.keys().chain(&guest).chain(follows.followed.keys());
+        keys.map(|key| u64::from_le_bytes(key.0.as_chunks().0[0])).fold(0, u64::wrapping_add)
+    }
+
     /// Up to `max` members who are named by the configuration or an administrator, or were invited.
     /// The order is the same on all nodes, and a new guest comes last.
     pub(crate) fn named(&self, max: usize) -> Vec<PubKey> {

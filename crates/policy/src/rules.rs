@@ -290,6 +290,12 @@ impl Policy {
         self.members().count()
     }
 
+    /// A number that changes when somebody becomes a member without a change of the rules.
+    #[doc(hidden)]
+    pub fn members_checksum(&self) -> u64 {
+        self.members().checksum()
+    }
+
     pub(crate) fn members(&self) -> Members<'_> {
         Members { rules: &self.rules, moderation: &self.moderation, follows: &self.follows }
     }

@@ -124,4 +124,8 @@ impl<S: LocalStore> LocalStore for Confirming<S> {
     fn records(&self) -> Option<Records> {
         self.store.records()
     }
+
+    fn policy_state(&self) -> String {
+        self.store.policy_state()
+    }
 }

@@ -10,7 +10,6 @@ mod list_check;
 mod offering;
 mod order_check;
 mod outlining;
-mod own_ranges;
 mod presence_check;
 mod privilege_check;
 mod reading;
@@ -37,6 +36,7 @@ use super::peer::{DownloadEvent, PeerEvent};
 use super::scope::Scope;
 use super::set_check::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
 use super::strategy::{Effort, Strategy, Subject};
+use super::transfers::Mark;
 use super::verdict::Observation;
 use super::window::{Piece, PieceKey, Role, Window};
 use crate::settings::{Mode, Settings};
@@ -94,6 +94,9 @@ pub(super) struct CatchUp {
     /// The windows of those that were not compared by NIP-77.
     completed_paged: Vec<Window>,
     has_succeeded: bool,
+    /// The number of the connection on which rejected events were last retried. Some relays end a connection
+    /// at each rejection, and the catch-up that follows must not repeat the sample.
+    retried_on: u64,
 }
 
 impl CatchUp {
@@ -114,6 +117,7 @@ impl CatchUp {
             completed: HashSet::new(),
             completed_paged: Vec::new(),
             has_succeeded: false,
+            retried_on: 0,
         }
     }
 
@@ -168,9 +172,10 @@ impl CatchUp {
         self.paged.iter().chain(&self.completed_paged).map(|window| &*window.piece)
     }
 
-    /// Has NIP-77 tried again.
+    /// Gives NIP-77 and rejected events another try.
     pub(super) fn renew(&mut self, known: &mut Knowledge) {
         self.no_negentropy = None;
+        self.retried_on = 0;
         known.forget_no_negentropy();
     }
 
@@ -281,14 +286,15 @@ impl CatchUp {
     }
 
     fn check_record(&mut self, work: &mut Work<'_>) -> Stage {
-        if self.occasion == Occasion::Addition || !self.settings.dir.is_down() {
+        if self.occasion == Occasion::Addition {
             return self.compare(work);
         }
-        let effort = work.strategy.effort_between_audits;
-        Stage::Record(Box::new(RecordCheck::new(&self.windows(&[Role::Main]), effort, work)))
+        let retries = self.retried_on < work.transfers.counts.connections;
+        Stage::Record(Box::new(RecordCheck::new(&self.windows(&[Role::Main]), retries, work)))
     }
 
     fn compare(&mut self, work: &mut Work<'_>) -> Stage {
+        self.retried_on = work.transfers.counts.connections;
         // A relay may hold a request for gift wraps until a login. Early on, that wait is hidden behind
         // the downloads from other relays, and a login comes before the rest is compared.
         let mut windows =
@@ -309,11 +315,14 @@ impl CatchUp {
             return self.read(windows, work);
         }
         let sizes = self.sample_sizes(work.strategy);
-        let is_first = self.occasion == Occasion::First;
+        let withheld = work.transfers.ledger.count(Mark::Withheld);
+        if withheld > 0 && self.occasion != Occasion::Addition && self.settings.dir.is_down() {
+            work.transfers.counts.gone += withheld;
+            work.evidence.add(Observation::Withheld(withheld));
+        }
         Stage::Comparing(Box::new(Comparing::new(
             windows,
             sizes,
-            is_first,
             &self.settings,
             self.jitter,
             work,
@@ -395,6 +404,10 @@ impl CatchUp {
                 work.coverage.note_change();
                 self.plan(work);
             }
+            Some(Setback::Wiped) => {
+                work.retry(Mark::Refused);
+                self.plan(work);
+            }
             Some(Setback::Refused(window, refused)) => self.take_refusal(window, refused, work),
         }
         true
@@ -413,9 +426,7 @@ impl CatchUp {
             (Stage::Comparing(_), PeerEvent::Download(Unserved(_, refused))) => {
                 self.fall_back_to_pages(refused, work);
             }
-            (Stage::Comparing(_), PeerEvent::Lookup(event)) => {
-                work.transfers.take_lookup(event, work.peer);
-            }
+            (Stage::Comparing(_), PeerEvent::Lookup(event)) => work.transfers.take_lookup(event),
             (Stage::Comparing(stage), PeerEvent::Session(event)) => stage.take_session(event, work),
             (Stage::Comparing(stage), PeerEvent::Probed(probed)) => stage.take_probed(probed, work),
             (Stage::Reading(stage), PeerEvent::Page(event)) => {

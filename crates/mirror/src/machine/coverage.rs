@@ -10,7 +10,7 @@
 //! | recent | each audit | the last three days, in turns | 1 in 50 |
 //! | past | each audit | all, in turns | all in 30 days |
 //!
-//! A collector also keeps the [`Outline`]s of the pieces that were compared by NIP-77 here. They are
+//! The [`Outline`]s of the pieces that were compared by NIP-77 are kept here too. They are
 //! dropped whenever the local side may lack an event that it had.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -25,7 +25,7 @@ use super::span::{Span, Spans};
 use super::transfers::Ticket;
 use super::window::{Item, PieceKey, Role, Window};
 
-const DAY_S: u64 = 24 * 3600;
+pub(super) const DAY_S: u64 = 24 * 3600;
 
 /// Gift wraps are back-dated by up to two days (NIP-59).
 const RECENT_S: u64 = 3 * DAY_S;
@@ -89,8 +89,8 @@ pub(super) struct Coverage {
     /// The private kinds that no page has had, and that the upstream may hide. Older programs do not record them.
     pub unshown_kinds: Option<Vec<u16>>,
     pub outlines: BTreeMap<PieceKey, Outline>,
-    /// Grows whenever the outlines are dropped.
-    outline_epoch: u64,
+    /// The outlines of the catch-up under way. They are kept if their windows end without a doubt.
+    pub staged_outlines: HashMap<PieceKey, Option<Outline>>,
     changes: u64,
 }
 
@@ -178,7 +178,7 @@ impl Coverage {
                 covered.events += staged.events;
                 covered.extent = covered.extent.into_iter().chain(staged.extent).reduce(Span::hull);
             }
-            allowed.iter().for_each(|span| covered.spans.insert(span));
+            covered.spans.extend(allowed.iter());
             covered.used_at = wall.0;
             self.changes += 1;
         }
@@ -210,11 +210,7 @@ impl Coverage {
     }
 
     pub(super) fn clear(&mut self) {
-        *self = Self {
-            changes: self.changes + 1,
-            outline_epoch: self.outline_epoch + 1,
-            ..Self::default()
-        };
+        *self = Self { changes: self.changes + 1, ..Self::default() };
     }
 
     /// What a lane reads of a window next, and about how many events. `elapsed_s` is the time since the
@@ -314,35 +310,27 @@ impl Coverage {
         let since = extent.map_or(0, |it| it.until + 1).min(span.until.saturating_sub(late_s));
         Span { since: since.max(span.since), ..span }
     }
+}
 
-    /// The outline of exactly this window, unless it has expired or the clock has gone back.
-    pub(super) fn outline(&self, window: &Window, wall: Timestamp) -> Option<Outline> {
-        let outline = self.outlines.get(&window.piece.key)?;
-        let is_valid = (outline.taken_at..outline.expires_at).contains(&wall.0);
-        (is_valid && outline.span == window.span).then(|| outline.clone())
+/// Outlines.
+impl Coverage {
+    /// Returns the earlier outline, unless it has expired or the clock has gone back, and reserves a place for
+    /// the next. If the outlines are forgotten during the survey, that place is gone too.
+    pub(super) fn begin_outline(&mut self, key: PieceKey, wall: Timestamp) -> Option<Outline> {
+        self.staged_outlines.insert(key, None);
+        self.outlines.retain(|_, outline| (outline.taken_at..outline.expires_at).contains(&wall.0));
+        self.outlines.get(&key).cloned()
     }
 
-    pub(super) fn outline_epoch(&self) -> u64 {
-        self.outline_epoch
-    }
-
-    /// Keeps outlines of sets whose events are all answered, unless all were dropped since `epoch`.
-    pub(super) fn keep_outlines(
-        &mut self,
-        outlines: impl IntoIterator<Item = (PieceKey, Outline)>,
-        epoch: u64,
-        wall: Timestamp,
-    ) {
-        if epoch == self.outline_epoch {
-            self.outlines.extend(outlines);
-            self.outlines.retain(|_, outline| outline.expires_at > wall.0);
-            self.changes += 1;
-        }
+    pub(super) fn keep_staged_outlines(&mut self) {
+        let staged = self.staged_outlines.drain();
+        self.outlines.extend(staged.filter_map(|(key, outline)| Some((key, outline?))));
+        self.changes += 1;
     }
 
     pub(super) fn forget_outlines(&mut self) {
         self.outlines.clear();
-        self.outline_epoch += 1;
+        self.staged_outlines.clear();
         self.changes += 1;
     }
 }

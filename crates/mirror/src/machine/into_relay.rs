@@ -92,7 +92,7 @@ pub(super) struct IntoRelay {
 impl IntoRelay {
     pub(super) fn new(settings: &Settings, scope: &Scope, jitter: f64) -> Self {
         let mut peer = Peer::new(settings, scope.main_only(), jitter);
-        peer.set_strategy(&Strategy::of_mirror(settings, false));
+        peer.set_strategy(&Strategy::of_mirror(settings));
         Self {
             peer,
             is_source: settings.dir.is_up(),

@@ -2,12 +2,12 @@
 
 use zeolite_proto::Timestamp;
 
-use super::catch_up::Occasion;
-use super::coverage::{Coverage, ROTATION_S, ROTATION_STEP_MAX_S};
+use super::catch_up::{Occasion, Work};
+use super::coverage::{Coverage, DAY_S, ROTATION_S, ROTATION_STEP_MAX_S};
 use super::members::short_hash;
-use super::peer::Peer;
 use super::record::State;
 use super::span::Span;
+use super::strategy::Effort;
 use super::transfers::{Mark, Transfers};
 use super::window::PieceKey;
 
@@ -25,6 +25,8 @@ pub(super) struct Memory {
     followed: Option<(u64, u64)>,
     /// The refusals of the local side that its present rules have not made.
     former_refusals: u64,
+    /// The time of day at which the machine started, or last retried its rejected events.
+    retried_at: Option<u64>,
 }
 
 impl Memory {
@@ -38,19 +40,21 @@ impl Memory {
     }
 
     /// Begins a catch-up, and says what it is.
-    pub(super) fn begin(
-        &mut self,
-        audit_s: u64,
-        peer: &mut Peer,
-        transfers: &mut Transfers,
-    ) -> Occasion {
-        let wall = peer.wall();
-        transfers.ledger.vary_samples(short_hash(wall.0.to_string()));
-        if self.state.ids_since.is_none_or(|since| wall.0 >= since + ROTATION_S) {
+    pub(super) fn begin(&mut self, audit_s: u64, work: &mut Work<'_>) -> Occasion {
+        let wall = work.peer.wall();
+        work.transfers.ledger.vary_samples(short_hash(wall.0.to_string()));
+        if wall.0 >= *self.state.ids_since.get_or_insert(wall.0) + ROTATION_S {
             self.state.ids_since = Some(wall.0);
-            peer.known_mut().habits_mut().checked_lists = None;
-            transfers.ledger.clear(Mark::Outdated);
-            transfers.ledger.clear(Mark::Withheld);
+            work.peer.known_mut().habits_mut().checked_lists = None;
+            work.retry_all();
+        }
+        // A running mirror hears nothing of new members, or of a newer version that has expired.
+        if wall.0 >= *self.retried_at.get_or_insert(wall.0) + DAY_S {
+            self.retried_at = Some(wall.0);
+            match work.strategy.effort_between_audits {
+                Effort::Full => work.retry_all(),
+                Effort::Brief => work.retry(Mark::Blocked),
+            }
         }
         let Some(audited_at) = self.state.audited_at.filter(|at| *at <= wall.0) else {
             self.state.audited_at = None;
@@ -61,7 +65,7 @@ impl Memory {
             return Occasion::Return;
         }
         self.state.audited_at = Some(wall.0);
-        self.doubt_present(elapsed_s, transfers);
+        self.doubt_present(elapsed_s, work.transfers);
         Occasion::Audit(elapsed_s)
     }
 
@@ -105,18 +109,14 @@ impl Memory {
     }
 
     /// Forgets the refusals of the local side, whose rules have changed. False if there were none.
-    pub(super) fn change_rules(
-        &mut self,
-        has_evicted: bool,
-        coverage: &mut Coverage,
-        transfers: &mut Transfers,
-    ) -> bool {
-        let has_blocked = has_evicted || self.state(transfers).has_blocked;
+    pub(super) fn change_rules(&mut self, has_evicted: bool, work: &mut Work<'_>) -> bool {
+        let has_blocked = has_evicted || self.state(work.transfers).has_blocked;
         if has_blocked {
             self.state.has_blocked = false;
-            self.former_refusals = refusals(transfers);
-            coverage.clear();
-            transfers.ledger.clear(Mark::Blocked);
+            self.former_refusals = refusals(work.transfers);
+            work.coverage.clear();
+            work.retry(Mark::Blocked);
+            work.retry(Mark::Outdated);
         }
         has_blocked
     }

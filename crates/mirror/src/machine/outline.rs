@@ -1,74 +1,233 @@
-//! The outline of an upstream's set: the fingerprints of its parts, as of a complete comparison.
+//! Outlines: the fingerprints of a set's parts, as of a comparison in which every difference was accounted for.
 //!
-//! A collector's store holds more than any one upstream, so the two sets never become equal, and each
-//! comparison would list the same differences again. An outline shows in one round trip whether the
-//! upstream's set has changed, and in a second one from which time on.
+//! Two relays' sets rarely become equal, since each has its own users and rules, and some list events that they
+//! do not serve. Plain NIP-77 would list those differences on every run. A [`Survey`] instead finds the parts
+//! that have changed since the last outline, and only these are compared.
+//!
+//! ```text
+//!   Top --same 16 parts as before--> nothing has changed
+//!    +--> Measure (how deep is the tree?) --> Refine (256 or 4,096 parts) --> Locate (replay the old parts)
+//! ```
+//!
+//! The new outline is taken before the old one is replayed and before anything is compared. An event that
+//! arrives later is therefore a change for the next survey.
 
 use serde::{Deserialize, Serialize};
-use zeolite_reconcile::{Body, Bound, Fingerprint, Ranges, Sum, Writer};
+use zeolite_reconcile::{Body, Bound, Fingerprint, Range, Ranges, Sum, Writer};
 
 use super::record::base64_text;
-use super::span::Span;
+use super::span::{Span, Spans};
 
-/// Known relays divide a set into 16 parts.
-const PARTS_MAX: usize = 64;
+/// Relays split a range into 16 parts, so two refinements give 4,096 parts, or about 90 kB.
+pub(super) const REFINEMENTS_MAX: u32 = 2;
+const PARTS_MAX: usize = 4096;
+
+/// The longest encoding of a bound with a fingerprint.
+const PART_BYTES_MAX: usize = 60;
+
+/// No set has this fingerprint, so the other side responds by splitting or listing the range.
+const MISMATCH: Body<'_> = Body::Fingerprint(Fingerprint([0; 16]));
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Outline {
-    /// A message of NIP-77 with a fingerprint for each part.
-    #[serde(with = "base64_text")]
-    pub message: Vec<u8>,
+    #[serde(flatten)]
+    pub upstream: Parts,
+    /// Only an upload depends on additions to the local set. The store reports its removals.
+    pub local: Option<Parts>,
     pub span: Span,
-    /// The times of day at which it was taken, and from which the set is compared whole again.
+    /// The times of day at which the outline was taken, and from which the whole set is compared again.
     pub taken_at: u64,
     pub expires_at: u64,
 }
 
-/// The question that a relay answers with the parts of its set, since no set has this fingerprint.
-pub(super) fn question() -> Vec<u8> {
+/// The fingerprints of one set, as NIP-77 messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Parts {
+    #[serde(with = "base64_text")]
+    message: Vec<u8>,
+    /// Smaller parts of the same set, if it is large.
+    #[serde(default, with = "base64_text")]
+    detail: Vec<u8>,
+}
+
+impl Parts {
+    fn finest(&self) -> impl Iterator<Item = Range<'_>> {
+        ranges(if self.detail.is_empty() { &self.message } else { &self.detail })
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Stage {
+    #[default]
+    Top,
+    Measure {
+        depth: u32,
+    },
+    Refine {
+        wanted: u32,
+    },
+    Locate {
+        up_to: Bound,
+    },
+}
+
+/// Questions one set, beginning with the answer to a [`mismatch`] of everything.
+#[derive(Debug, Default)]
+pub(super) struct Survey {
+    earlier: Option<Parts>,
+    refinements_max: u32,
+    question_parts_max: usize,
+    stage: Stage,
+    /// `None` if the set is empty, as it also seems while a relay fails.
+    pub taken: Option<Parts>,
+    /// The answer that those parts came from. It can open a comparison of the whole set.
+    pub whole_answer: Vec<u8>,
+    pub changed: Spans,
+}
+
+impl Survey {
+    pub(super) fn new(earlier: Option<Parts>, refinements_max: u32, frame_bytes: usize) -> Self {
+        let question_parts_max = frame_bytes / PART_BYTES_MAX - 1;
+        Self { earlier, refinements_max, question_parts_max, ..Self::default() }
+    }
+
+    /// How often the new outline's first parts were split.
+    pub(super) fn refinements(&self) -> u32 {
+        self.taken.iter().flat_map(Parts::finest).count().max(16).ilog(16) - 1
+    }
+
+    /// Whether none of several earlier parts is left, as after a wipe.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.earlier.as_ref().is_some_and(|earlier| earlier.finest().count() > 1)
+            && self.changed.covers(Span::ALL)
+    }
+
+    /// Returns the next question, or `None` at the end.
+    pub(super) fn handle_answer(&mut self, answer: &[u8]) -> Option<Vec<u8>> {
+        match self.stage {
+            Stage::Top => {
+                let message = fingerprints(answer);
+                self.whole_answer = answer.to_vec();
+                self.taken = self.earlier.take_if(|it| Some(&it.message) == message.as_ref());
+                if self.taken.is_some() {
+                    return None;
+                }
+                self.taken = message.map(|message| Parts { message, detail: Vec::new() });
+                self.measure(answer, 0)
+            }
+            Stage::Measure { depth } => self.measure(answer, depth),
+            Stage::Refine { wanted } => {
+                let taken = self.taken.as_mut()?;
+                let is_cut = ranges(answer).last().map(|part| part.lower)
+                    < taken.finest().last().map(|part| part.lower);
+                let Some(detail) = fingerprints(answer).filter(|_| !is_cut) else {
+                    return self.locate(Bound::ZERO);
+                };
+                taken.detail = detail;
+                self.whole_answer = answer.to_vec();
+                self.refine(wanted - 1)
+            }
+            Stage::Locate { .. } if Ranges::new(answer).is_err() => self.give_up(),
+            Stage::Locate { up_to } => {
+                for part in ranges(answer).filter(|part| part.body != Body::Skip) {
+                    let until = part.upper.min(up_to).timestamp.min(Span::ALL.until);
+                    self.changed.extend(Span::new(part.lower.timestamp, until));
+                }
+                if up_to.is_infinity() { None } else { self.locate(up_to) }
+            }
+        }
+    }
+
+    /// Descends into the oldest part. Parts two levels above the lists of ids hold 32 to 511 events.
+    fn measure(&mut self, answer: &[u8], depth: u32) -> Option<Vec<u8>> {
+        match ranges(answer).next() {
+            Some(Range { upper, body: Body::Fingerprint(_), .. }) => {
+                if self.refinements_max == 0 || depth > self.refinements_max {
+                    return self.refine(self.refinements_max);
+                }
+                self.stage = Stage::Measure { depth: depth + 1 };
+                // An `Initiator` only takes up ranges that its last message covered.
+                Some(mismatch([upper, Bound::INFINITY]))
+            }
+            _ if depth == 0 => self.give_up(),
+            _ => self.refine(depth.saturating_sub(2)),
+        }
+    }
+
+    fn refine(&mut self, wanted: u32) -> Option<Vec<u8>> {
+        let Some(taken) = &self.taken else { return self.give_up() };
+        if wanted == 0 || taken.finest().count() > self.question_parts_max {
+            return self.locate(Bound::ZERO);
+        }
+        self.stage = Stage::Refine { wanted };
+        Some(mismatch(taken.finest().map(|part| part.upper)))
+    }
+
+    /// Replays as many earlier parts as fit into a message. The other side skips the unchanged ones.
+    fn locate(&mut self, from: Bound) -> Option<Vec<u8>> {
+        let mut question = Writer::default();
+        if from > Bound::ZERO {
+            question.push(&from, &Body::Skip);
+        }
+        let mut up_to = from;
+        let parts = self.earlier.iter().flat_map(Parts::finest).filter(|part| part.upper > from);
+        for part in parts.take(self.question_parts_max) {
+            question.push(&part.upper, &part.body);
+            up_to = part.upper;
+        }
+        self.stage = Stage::Locate { up_to };
+        if up_to > from { Some(question.finish()) } else { self.give_up() }
+    }
+
+    fn give_up(&mut self) -> Option<Vec<u8>> {
+        self.changed.insert(Span::ALL);
+        None
+    }
+}
+
+/// The question that has the ranges up to these bounds split.
+pub(super) fn mismatch(bounds: impl IntoIterator<Item = Bound>) -> Vec<u8> {
     let mut question = Writer::default();
-    question.push(&Bound::INFINITY, &Body::Fingerprint(Fingerprint([0; 16])));
+    bounds.into_iter().for_each(|bound| question.push(&bound, &MISMATCH));
     question.finish()
 }
 
-/// The message of an outline, if the answer to [`question`] describes the whole set.
-pub(super) fn from_answer(answer: &[u8]) -> Option<Vec<u8>> {
+/// Stands in for the upstream's first answer, so that only these spans are compared.
+pub(super) fn differing_in(spans: &Spans) -> Vec<u8> {
+    let mut answer = Writer::default();
+    for Span { since, until } in spans.iter() {
+        if since > 0 {
+            answer.push(&Bound::at_time(since), &Body::Skip);
+        }
+        let end = if until < Span::ALL.until { Bound::at_time(until + 1) } else { Bound::INFINITY };
+        answer.push(&end, &MISMATCH);
+    }
+    answer.finish()
+}
+
+pub(super) fn fingerprint(ids: &[[u8; 32]]) -> Body<'static> {
+    Body::Fingerprint(Fingerprint::new(&ids.iter().fold(Sum::ZERO, Sum::with), ids.len()))
+}
+
+fn ranges(message: &[u8]) -> impl Iterator<Item = Range<'_>> {
+    Ranges::new(message).into_iter().flatten()
+}
+
+/// The answer with fingerprints in place of its lists, if it describes a whole set that is not empty.
+fn fingerprints(answer: &[u8]) -> Option<Vec<u8>> {
     let mut message = Writer::default();
     let mut end = Bound::ZERO;
-    for (at, range) in Ranges::new(answer).ok()?.enumerate() {
-        let fingerprint = match range.body {
-            _ if at == PARTS_MAX => return None,
+    for range in ranges(answer).take(PARTS_MAX) {
+        let body = match range.body {
             Body::Skip => return None,
-            Body::Fingerprint(fingerprint) => fingerprint,
-            Body::Ids(ids) => Fingerprint::new(&ids.iter().fold(Sum::ZERO, Sum::with), ids.len()),
+            Body::Ids(ids) => fingerprint(ids),
+            body => body,
         };
-        message.push(&range.upper, &Body::Fingerprint(fingerprint));
+        message.push(&range.upper, &body);
         end = range.upper;
     }
-    end.is_infinity().then(|| message.finish())
-}
-
-/// Whether an answer to [`question`] says that the set is empty, as it also does while a relay fails.
-pub(super) fn is_empty(answer: &[u8]) -> bool {
-    Ranges::new(answer).is_ok_and(|mut ranges| ranges.all(|range| range.body == Body::Ids(&[])))
-}
-
-/// The time from which a set differs from its outline, by the relay's answer to the outline's message.
-pub(super) fn first_change(answer: &[u8]) -> Option<u64> {
-    let Ok(mut ranges) = Ranges::new(answer) else { return Some(0) };
-    ranges.find(|range| range.body != Body::Skip).map(|range| range.lower.timestamp)
-}
-
-/// The same message with empty lists of ids. A relay answers a list with its own ids whatever the list
-/// holds, so it need not learn which events are here.
-pub(super) fn without_ids(message: Vec<u8>) -> Vec<u8> {
-    let Ok(ranges) = Ranges::new(&message) else { return message };
-    let mut bare = Writer::default();
-    for range in ranges {
-        let body = if matches!(range.body, Body::Ids(_)) { Body::Ids(&[]) } else { range.body };
-        bare.push(&range.upper, &body);
-    }
-    bare.finish()
+    let is_empty = ranges(answer).all(|range| range.body == Body::Ids(&[]));
+    (end.is_infinity() && !is_empty).then(|| message.finish())
 }
 
 #[cfg(test)]
@@ -79,37 +238,43 @@ mod tests {
 
     use super::*;
 
-    fn answer(items: &[(u64, [u8; 32])], question: &[u8]) -> Vec<u8> {
+    fn survey(items: &[(u64, [u8; 32])], earlier: Option<Parts>, frame_bytes: u64) -> Survey {
         let mut storage = NegentropyStorageVector::new();
         for (time, id) in items {
             storage.insert(*time, Id::from_byte_array(*id)).expect("an item");
         }
         storage.seal().expect("a set");
-        Negentropy::owned(storage, 0).expect("a responder").reconcile(question).expect("an answer")
+        let mut relay = Negentropy::owned(storage, frame_bytes).expect("a responder");
+        let mut survey = Survey::new(earlier, REFINEMENTS_MAX, 60_000);
+        let mut question = Some(mismatch([Bound::INFINITY]));
+        while let Some(message) = question {
+            question = survey.handle_answer(&relay.reconcile(&message).expect("an answer"));
+        }
+        survey
     }
 
     #[test]
-    fn any_new_item_changes_the_outline_no_later_than_at_its_time() {
-        run_seeds("any_new_item_changes_the_outline_no_later_than_at_its_time", 50, |rng| {
-            let count = rng.random_range(0..200);
-            let mut items: Vec<(u64, [u8; 32])> =
-                (0..count).map(|_| (rng.random_range(1..100), rng.random())).collect();
-            let outline = from_answer(&answer(&items, &question())).expect("an outline");
-            assert_eq!(first_change(&answer(&items, &outline)), None);
+    fn survey_finds_added_and_removed_items_and_little_else() {
+        run_seeds("survey_finds_added_and_removed_items_and_little_else", 50, |rng| {
+            let count = (1 << rng.random_range(0..18)) + rng.random_range(0..200);
+            let frame_bytes = if rng.random_ratio(1, 4) { 4096 } else { 500_000 };
+            let mut item = || (rng.random_range(0..count), rng.random());
+            let mut items: Vec<(u64, [u8; 32])> = (0..count).map(|_| item()).collect();
+            let parts = survey(&items, None, frame_bytes).taken;
+            assert!(survey(&items, parts.clone(), frame_bytes).changed.is_empty());
 
-            let time = rng.random_range(1..120);
-            items.push((time, rng.random()));
-            assert_ne!(from_answer(&answer(&items, &question())), Some(outline.clone()));
-            assert!(first_change(&answer(&items, &outline)).is_some_and(|since| since <= time));
+            let removed = std::mem::replace(&mut items[0], item());
+            let changed = survey(&items, parts, frame_bytes).changed;
+            let is_changed = |item: &&(u64, _)| changed.covers(Span::second(item.0));
+            assert!(is_changed(&&removed) && is_changed(&&items[0]));
+            assert!(frame_bytes == 4096 || items.iter().filter(is_changed).count() < 1100);
         });
     }
 
     #[test]
     fn answer_that_leaves_a_part_out_is_no_outline() {
-        let mut half = Writer::default();
-        half.push(&Bound::at_time(5), &Body::Fingerprint(Fingerprint([1; 16])));
-        for answer in [half.finish(), vec![0x61], vec![], vec![0x61, 0xff]] {
-            assert_eq!(from_answer(&answer), None, "{answer:?}");
+        for answer in [mismatch([Bound::at_time(5)]), vec![0x61], vec![], vec![0x61, 0xff]] {
+            assert_eq!(fingerprints(&answer), None, "{answer:?}");
         }
     }
 }

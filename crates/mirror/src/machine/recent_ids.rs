@@ -47,6 +47,11 @@ impl RecentIds {
         self.get(id).is_some()
     }
 
+    /// An id that was inserted twice may count twice.
+    pub(super) fn len(&self) -> usize {
+        self.young.len() + self.old.len()
+    }
+
     /// Forgets what was inserted `kept` ago, or up to twice as long. To be called from time to time;
     /// `now` is the time since any fixed moment.
     pub fn forget_after(&mut self, kept: Duration, now: Duration) {
@@ -98,7 +103,7 @@ mod tests {
         let mut recent_ids = RecentIds::new(100);
         for number in 0..1000 {
             recent_ids.insert(&id(number), 7);
-            assert!(recent_ids.young.len() + recent_ids.old.len() <= 100, "after {number}");
+            assert!(recent_ids.len() <= 100, "after {number}");
             assert_eq!(recent_ids.get(&id(number.saturating_sub(49))), Some(7), "after {number}");
         }
         assert!(!recent_ids.contains(&id(800)));

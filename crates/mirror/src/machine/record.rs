@@ -8,6 +8,7 @@ use zeolite_client::Habits;
 
 use super::coverage::Covered;
 use super::outline::Outline;
+use super::rejections::{Note, Sample};
 use super::span::Span;
 use super::window::PieceKey;
 
@@ -26,6 +27,7 @@ pub struct Record {
     pub(super) unshown_kinds: Option<Vec<u16>>,
     pub(super) state: State,
     pub(super) ids: IdLists,
+    pub(super) rejections: Vec<(Note, u64)>,
 }
 
 /// The circumstances under which a record was made.
@@ -34,7 +36,7 @@ pub struct Record {
 pub(super) struct State {
     /// The time of day at which the latest audit began.
     pub audited_at: Option<u64>,
-    /// The time of day of the oldest of the outdated and withheld ids.
+    /// The time of day of the oldest outdated, withheld or rejected id.
     pub ids_since: Option<u64>,
     /// The beginning of the ids whose presence at the upstream is checked next.
     pub present_cursor: u64,
@@ -45,14 +47,18 @@ pub(super) struct State {
     pub has_blocked: bool,
 }
 
-/// The beginnings of ids, one after the other.
+/// The beginnings of ids, one after the other: 16 bytes each unless stated otherwise.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct IdLists {
-    /// 16 bytes each.
     #[serde(with = "base64_text")]
     pub outdated: Vec<u8>,
-    /// 16 bytes each.
+    #[serde(with = "base64_text")]
+    pub blocked: Vec<u8>,
+    pub blocked_sample: Sample,
+    #[serde(with = "base64_text")]
+    pub refused: Vec<u8>,
+    pub refused_sample: Sample,
     #[serde(with = "base64_text")]
     pub withheld: Vec<u8>,
     /// Some of those ids, whole, so that they can be asked for.

@@ -50,7 +50,7 @@ impl Machine {
             | PeerEvent::Session(_)
             | PeerEvent::Probed(_) => self.pass_to_catch_up(event),
             PeerEvent::Upload(event) => {
-                if let Some(observation) = self.transfers.note_upload(event) {
+                if let Some(observation) = self.transfers.note_upload(event, &mut self.peer) {
                     self.evidence.add(observation);
                 }
             }

@@ -15,11 +15,12 @@ mod witnesses;
 
 use zeolite_client::{Refusal, Refused};
 use zeolite_proto::{Event, EventId, Filter};
-use zeolite_reconcile::{Body, Bound, Fingerprint, Ranges, Writer};
+use zeolite_reconcile::{Body, Bound, Ranges, Writer};
 
 pub(super) use self::sampler::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
 use self::sampler::{Sample, Sampler};
 use self::witnesses::{Next, Witnesses};
+use super::outline::mismatch;
 use super::peer::{Peer, Probed, SessionEvent};
 use super::span::Span;
 use super::window::Window;
@@ -221,12 +222,7 @@ impl SetCheck {
         self.sample(peer);
         while self.awaited == Awaited::Nothing && self.verdict.is_none() {
             match self.stage {
-                Stage::Descend { below, .. } => {
-                    let mut question = Writer::default();
-                    // No range has this fingerprint, so the relay says more about the range.
-                    question.push(&below, &Body::Fingerprint(Fingerprint([0; 16])));
-                    self.ask(question, peer);
-                }
+                Stage::Descend { below, .. } => self.ask(mismatch([below]), peer),
                 Stage::Anchor { ids } => self.ask_for_anchors(ids, peer, is_withheld),
                 Stage::Older { until } => self.ask_for_older(until, peer),
                 Stage::Narrow { until, .. } => {
@@ -234,7 +230,7 @@ impl SetCheck {
                     self.session.is_open = true;
                     let mut question = Writer::default();
                     question.push(&Bound::INFINITY, &Body::Ids(&[]));
-                    self.ask(question, peer);
+                    self.ask(question.finish(), peer);
                     self.session.is_open = false;
                 }
                 Stage::Members => self.ask_for_members(peer),
@@ -249,11 +245,11 @@ impl SetCheck {
         self.verdict.take()
     }
 
-    fn ask(&mut self, question: Writer, peer: &mut Peer) {
+    fn ask(&mut self, question: Vec<u8>, peer: &mut Peer) {
         if !std::mem::replace(&mut self.session.is_open, true) {
             peer.begin_session(self.window.filter());
         }
-        peer.session.ask(question.finish());
+        peer.session.ask(question);
         self.awaited = Awaited::Answer;
     }
 
@@ -330,7 +326,7 @@ impl SetCheck {
     fn ask_for_members(&mut self, peer: &mut Peer) {
         let listed = self.bottom.as_ref().map_or(&[][..], |bottom| &bottom.ids);
         match self.witnesses.next(listed) {
-            Next::Ask(question) => self.ask(question, peer),
+            Next::Ask(question) => self.ask(question.finish(), peer),
             Next::AskNewSet => self.session.is_open = false,
             Next::Confirm => self.stage = Stage::Confirm,
             Next::Pass => self.pass(peer),

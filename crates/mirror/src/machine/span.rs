@@ -115,9 +115,7 @@ pub(super) struct Spans(Vec<Span>);
 impl From<Vec<Span>> for Spans {
     fn from(spans: Vec<Span>) -> Self {
         let mut set = Self::default();
-        for span in spans.into_iter().filter_map(|span| span.intersect(Span::ALL)) {
-            set.insert(span);
-        }
+        set.extend(spans.into_iter().filter_map(|span| span.intersect(Span::ALL)));
         set
     }
 }
@@ -137,6 +135,14 @@ impl Spans {
         let end = self.0.partition_point(|known| known.since <= span.until + 1);
         let merged = self.0[first..end].iter().copied().fold(span, Span::hull);
         self.0.splice(first..end, [merged]);
+    }
+
+    pub(super) fn extend(&mut self, spans: impl IntoIterator<Item = Span>) {
+        spans.into_iter().for_each(|span| self.insert(span));
+    }
+
+    pub(super) fn covers(&self, span: Span) -> bool {
+        self.iter().any(|known| known.hull(span) == known)
     }
 
     pub(super) fn remove(&mut self, span: Span) {

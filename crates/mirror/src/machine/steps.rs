@@ -1,20 +1,21 @@
 //! What the machine does after its inputs: it lets the parts work, begins and ends catch-ups, and
 //! publishes its progress.
 
-use zeolite_client::{Refusal, Refused, prefix};
+use zeolite_client::{LiveForm, Refusal, Refused, prefix};
 use zeolite_proto::Filter;
 
 use super::catch_up::Occasion;
 use super::cause::Cause;
 use super::interface::Effect;
 use super::peer::Peer;
-use super::progress::{End, Phase, Summary};
+use super::progress::{Counts, End, Phase, Summary};
 use super::schedule::Due;
 use super::scope::is_gift_wraps;
 use super::strategy::Subject;
 use super::transfers::Mark;
-use super::verdict::{Observation, conclude};
+use super::verdict::{Observation, REJECTED_HERE, REJECTED_THERE, conclude};
 use super::{ConnectionState, Machine};
+use crate::settings::Direction;
 
 impl Machine {
     pub(super) fn advance(&mut self) {
@@ -94,7 +95,9 @@ impl Machine {
         let occasion = if due == Due::Addition && self.catch_up.is_complete() {
             Occasion::Addition
         } else {
-            self.memory.begin(self.settings.audit_s, &mut self.peer, &mut self.transfers)
+            let audit_s = self.settings.audit_s;
+            let (_, memory, mut work) = self.parts();
+            memory.begin(audit_s, &mut work)
         };
         self.memory.set_followed(Some(wall), &self.transfers);
         self.missed_live = None;
@@ -127,6 +130,10 @@ impl Machine {
         }
         let end = self.conclude();
         self.catch_up.note_result(end.is_success(), self.strategy.subject);
+        if end.is_success() {
+            self.peer.client.take_trouble();
+            self.progress.trouble = None;
+        }
         if self.settings.is_bounded() {
             return self.finish(end);
         }
@@ -154,6 +161,12 @@ impl Machine {
     /// Publishes the findings, and returns the result.
     fn conclude(&mut self) -> End {
         let mut evidence = self.evidence.clone();
+        // The record may hold rejections from runs in the other direction.
+        match self.settings.dir {
+            Direction::Up => evidence.forget_all(REJECTED_HERE),
+            Direction::Down if self.into.is_none() => evidence.forget_all(REJECTED_THERE),
+            _ => {}
+        }
         for peer in self.peers() {
             for (piece, refused) in peer.tail.refusals() {
                 // A collector's refused gift wraps have a note of their own.
@@ -201,8 +214,19 @@ impl Machine {
             self.conclude();
         }
         let progress = &mut self.progress;
+        let transferred = |counts: &Counts| counts.stored + counts.accepted;
+        let has_recovered = phase != Phase::Connecting
+            && (progress.phase == Phase::Connecting
+                || transferred(&self.transfers.counts) > transferred(&progress.counts));
+        if has_recovered && !progress.is_incomplete() {
+            progress.trouble = None;
+        }
         progress.phase = phase;
         progress.trouble = trouble.or(progress.trouble.take());
+        if phase == Phase::Live && self.peer.known().habits().live_form == LiveForm::SinceNow {
+            let text = "the relay ignores limits, so backdated events wait for an audit";
+            progress.trouble.get_or_insert_with(|| text.to_owned());
+        }
         progress.counts.clone_from(&self.transfers.counts);
         let (down, up) = self.peer.waiting();
         progress.need_waiting = down as u64;

@@ -3,20 +3,8 @@
 
 use std::time::Duration;
 
-use crate::settings::{Direction, Mode, Settings};
-
-/// How a window is compared by NIP-77.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CompareMode {
-    /// Both sides list all that differs.
-    Whole,
-    /// As [`Self::Whole`], but a first copy is read by pages before, which relays serve faster than ids.
-    PagesFirst,
-    /// A comparison begins with the outline of the upstream's set, and lists no ids of the local side.
-    Outlines,
-    /// Only ranges with local events are compared, since nothing is downloaded.
-    OwnRanges,
-}
+use super::outline::REFINEMENTS_MAX;
+use crate::settings::Settings;
 
 /// How much a catch-up asks in order to check the upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +26,10 @@ pub(crate) enum Subject {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Strategy {
     pub subject: Subject,
-    pub compare_mode: CompareMode,
+    /// Outlines need a store that reports the events that it has lost.
+    pub keeps_outlines: bool,
+    /// How often an outline's parts may be split. The sets of people are too small to be worth measuring.
+    pub refinements_max: u32,
     /// Audits always have the full effort.
     pub effort_between_audits: Effort,
     /// How long to wait for the `EOSE` of the live subscription before going on without it.
@@ -52,17 +43,11 @@ pub(super) struct Strategy {
 }
 
 impl Strategy {
-    /// `has_store` unless a second relay is the local side.
-    pub(super) fn of_mirror(settings: &Settings, has_store: bool) -> Self {
-        let compare_mode = match settings.dir {
-            _ if !has_store => CompareMode::Whole,
-            Direction::Up => CompareMode::OwnRanges,
-            _ if settings.mode == Mode::Auto && !settings.dry_run => CompareMode::PagesFirst,
-            _ => CompareMode::Whole,
-        };
+    pub(super) fn of_mirror(settings: &Settings) -> Self {
         Self {
             subject: Subject::Filters,
-            compare_mode,
+            keeps_outlines: !settings.dry_run,
+            refinements_max: REFINEMENTS_MAX,
             effort_between_audits: Effort::Full,
             tail_eose_max: Duration::from_secs(20),
             first_answer_max: None,
@@ -71,24 +56,13 @@ impl Strategy {
         }
     }
 
-    /// The collector decides when to try again, and waits for the `EOSE` at each change of its plan. Outlines need
-    /// a store, which tells when it has lost events. Pages would bring what other upstreams have brought.
+    /// The collector decides when to try again, and waits for the `EOSE` at each change of its plan.
     /// `is_listed` unless the user has named the relay.
-    pub(super) fn of_visit(
-        settings: &Settings,
-        subject: Subject,
-        has_store: bool,
-        is_listed: bool,
-    ) -> Self {
-        let compare_mode = match settings.dir {
-            _ if !has_store => CompareMode::Whole,
-            Direction::Up => CompareMode::OwnRanges,
-            Direction::Down if !settings.dry_run => CompareMode::Outlines,
-            _ => CompareMode::Whole,
-        };
+    pub(super) fn for_visit(self, subject: Subject, is_listed: bool) -> Self {
         Self {
             subject,
-            compare_mode,
+            keeps_outlines: self.keeps_outlines,
+            refinements_max: if subject == Subject::People { 0 } else { REFINEMENTS_MAX },
             effort_between_audits: Effort::Brief,
             tail_eose_max: Duration::from_secs(2),
             first_answer_max: is_listed.then_some(Duration::from_secs(5)),

@@ -19,6 +19,9 @@ use crate::settings::{Direction, Mode, Settings};
 /// Observations of one cause that are kept. Further ones are only counted.
 const KEPT_MAX: usize = 10;
 
+pub(super) const REJECTED_HERE: [Cause; 2] = [Cause::RefusedHere, Cause::Protected];
+pub(super) const REJECTED_THERE: [Cause; 2] = [Cause::RefusedThere, Cause::TooLarge];
+
 /// Something that an upstream or the local side did. Texts are the relay's words.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Observation {
@@ -190,22 +193,16 @@ impl Evidence {
     /// Forgets what a new plan finds again if it is still so. Events that were not sent are not tried
     /// in each.
     pub(super) fn begin_catch_up(&mut self) {
-        let lasts = |cause| {
-            matches!(
-                cause,
-                Cause::TooLarge
-                    | Cause::NotAccepted
-                    | Cause::RefusedThere
-                    | Cause::PrivateKinds
-                    | Cause::Protected
-                    | Cause::RefusedHere
-            )
-        };
-        self.observed.retain(|cause, _| lasts(*cause));
+        let lasting = [REJECTED_HERE, REJECTED_THERE, [Cause::NotAccepted, Cause::PrivateKinds]];
+        self.observed.retain(|cause, _| lasting.as_flattened().contains(cause));
     }
 
     pub(super) fn forget(&mut self, cause: Cause) {
         self.observed.remove(&cause);
+    }
+
+    pub(super) fn forget_all(&mut self, causes: [Cause; 2]) {
+        self.observed.retain(|cause, _| !causes.contains(cause));
     }
 
     pub(super) fn note_change(&mut self) {
@@ -219,6 +216,10 @@ impl Evidence {
 
     pub(super) fn first(&self, cause: Cause) -> Option<&Observation> {
         self.kept(cause).first()
+    }
+
+    pub(super) fn count(&self, cause: Cause) -> u64 {
+        self.observed.get(&cause).map_or(0, |observed| observed.count)
     }
 
     fn kept(&self, cause: Cause) -> &[Observation] {

@@ -6,8 +6,8 @@ use super::claims::{Claimant, Claims};
 use super::delivery::SharedDelivery;
 use super::progress::End;
 use super::scope::{Scope, Selection};
-use super::strategy::{Strategy, Subject};
-use super::transfers::{Ledger, Mark};
+use super::strategy::Subject;
+use super::transfers::Ledger;
 use super::{ConnectionState, Machine};
 use crate::settings::Settings;
 
@@ -41,7 +41,7 @@ impl Machine {
 
     /// Makes this a collector's visit.
     pub(crate) fn become_visit(&mut self, subject: Subject, is_listed: bool) {
-        self.strategy = Strategy::of_visit(&self.settings, subject, self.into.is_none(), is_listed);
+        self.strategy = self.strategy.for_visit(subject, is_listed);
         self.peer.set_strategy(&self.strategy);
         if is_listed {
             self.transfers.ledger = Ledger::small();
@@ -62,7 +62,7 @@ impl Machine {
         }
         // The store may take the events of new people that it has refused as those of strangers.
         if !self.scope.includes(&scope) {
-            self.transfers.ledger.clear(Mark::Blocked);
+            self.retry_blocked();
         }
         self.peer.scope = scope.clone();
         if !self.settings.is_bounded() {

@@ -83,9 +83,17 @@ struct Saved {
     version: u32,
     store: StoreMark,
     rules: Rules,
+    terms: Option<Terms>,
     /// The bytes of the journal of removals that the record has taken into account.
     removals: u64,
     record: Record,
+}
+
+/// Hashes of what the remembered rejections depend on besides the rules, as of the mirror's start.
+#[derive(Clone, Serialize, Deserialize)]
+struct Terms {
+    policy_state: String,
+    settings: String,
 }
 
 /// The state of a store at one moment.

@@ -14,7 +14,6 @@ use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget
 use super::census::Tally;
 use super::pool::Pool;
 use super::records::Records;
-use super::rejected::Rejected;
 use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep};
 
 /// Items of a set that must be built: 41 bytes each, 41 MB. The mirror splits larger ones into windows
@@ -50,6 +49,12 @@ pub trait LocalStore: Send + Sync + 'static {
     /// upstream that has no NIP-77. It is called every second.
     fn records(&self) -> Option<Records> {
         None
+    }
+
+    /// Any text that changes with what the store's rules depend on, such as its members. A mirror that starts with
+    /// another text than last time fetches the rejected events again.
+    fn policy_state(&self) -> String {
+        String::new()
     }
 
     /// The same store for the events of one of several upstreams, if it tells sources apart. A store
@@ -96,7 +101,7 @@ pub fn stored_set(
 /// Carries out effects that concern the store. The answers have no other bound: the machine bounds what
 /// it asks for.
 pub(super) struct StoreWorker<S> {
-    store: Arc<S>,
+    pub store: Arc<S>,
     filter: Filter,
     answers: mpsc::UnboundedSender<Input>,
     submissions: mpsc::UnboundedSender<Vec<Event>>,
@@ -104,7 +109,6 @@ pub(super) struct StoreWorker<S> {
     followed: Option<mpsc::Sender<Vec<Event>>>,
     /// The latest comparison by NIP-77, once its set is there.
     comparison: Arc<Mutex<Option<Comparison>>>,
-    rejected: Arc<Rejected>,
     pool: Option<Pool>,
     tally: Option<Tally>,
 }
@@ -125,13 +129,7 @@ impl<S: LocalStore> StoreWorker<S> {
         followed: mpsc::Sender<Vec<Event>>,
     ) -> Self {
         let (submissions, submitted) = mpsc::unbounded_channel();
-        let rejected = Arc::new(Rejected::new(&filter));
-        tokio::spawn(submit_in_order(
-            Arc::clone(&store),
-            submitted,
-            Arc::clone(&rejected),
-            answers.clone(),
-        ));
+        tokio::spawn(submit_in_order(Arc::clone(&store), submitted, answers.clone()));
         Self {
             store,
             filter,
@@ -139,7 +137,6 @@ impl<S: LocalStore> StoreWorker<S> {
             submissions,
             followed: Some(followed),
             comparison: Arc::default(),
-            rejected,
             pool: None,
             tally: None,
         }
@@ -184,10 +181,8 @@ impl<S: LocalStore> StoreWorker<S> {
                 }
                 let tally = self.tally.clone();
                 let comparison = Arc::clone(&self.comparison);
-                let rejected = Arc::clone(&self.rejected);
                 self.spawn(set_bytes, move |store, memory| {
-                    let result =
-                        reconcile(store, &comparison, &rejected, step, memory, tally.as_ref());
+                    let result = reconcile(store, &comparison, step, memory, tally.as_ref());
                     Input::Reconciled { id, result }
                 });
             }
@@ -235,7 +230,6 @@ impl<S: LocalStore> StoreWorker<S> {
 fn reconcile<S: LocalStore>(
     store: &S,
     comparison: &Mutex<Option<Comparison>>,
-    rejected: &Rejected,
     step: ReconcileStep,
     memory: Option<OwnedSemaphorePermit>,
     tally: Option<&Tally>,
@@ -245,7 +239,7 @@ fn reconcile<S: LocalStore>(
             let frame = FrameLimit::new(frame_bytes_max);
             let frame = frame.map_err(|error| ReconcileError::Unsupported(error.to_string()))?;
             let mut set = store.set(&filter)?;
-            let mut initiator = Initiator::expecting(frame, rejected.take(&filter));
+            let mut initiator = Initiator::new(frame);
             let first = set(SetStep::Start(&mut initiator))?;
             *comparison.lock() =
                 Some(Comparison { set, initiator, lacks: HashSet::new(), _memory: memory });
@@ -282,18 +276,14 @@ impl Comparison {
 async fn submit_in_order<S: LocalStore>(
     store: Arc<S>,
     mut submitted: mpsc::UnboundedReceiver<Vec<Event>>,
-    rejected: Arc<Rejected>,
     answers: mpsc::UnboundedSender<Input>,
 ) {
     while let Some(events) = submitted.recv().await {
         let ids: Vec<_> = events.iter().map(|event| event.view().id()).collect();
-        let items = events.iter().map(|event| rejected.item(event)).collect();
         let outcomes = store.submit(events).await;
         let answers = answers.clone();
-        let rejected = Arc::clone(&rejected);
         tokio::spawn(async move {
             let outcomes = outcomes.await;
-            rejected.note(items, &outcomes);
             _ = answers.send(Input::Ingested(ids.into_iter().zip(outcomes).collect()));
         });
     }

@@ -200,7 +200,10 @@ impl<S: LocalStore> Run<S> {
         let (follow, mut followed) = mpsc::channel(FOLLOWED_BATCHES_MAX);
         let mut worker = self.into_worker(answers, follow);
         worker.select();
-        worker.load_record().await;
+        worker.keeper = worker.load_record().await;
+        if worker.keeper.is_none() {
+            worker.machine.keep_no_outlines();
+        }
         let mut is_stopping = false;
         let mut every_second = interval(Duration::from_secs(1));
         every_second.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -288,15 +291,15 @@ pub(super) async fn until(deadline: Option<Instant>) {
 }
 
 impl<S: LocalStore> Worker<S> {
-    async fn load_record(&mut self) {
+    async fn load_record(&mut self) -> Option<RecordKeeper> {
         if self.visit.as_ref().is_some_and(|visit| !visit.keeps_record) {
-            return;
+            return None;
         }
-        let records = self.store.as_ref().and_then(StoreWorker::records);
-        let Some(records) = records.filter(|_| !self.machine.settings().dry_run) else { return };
+        let store = &self.store.as_ref()?.store;
+        let records = store.records().filter(|_| !self.machine.settings().dry_run)?;
         let login = self.signer.as_ref().map(login_key).unwrap_or_default();
         let name = self.visit.as_ref().and_then(|visit| visit.record_name.clone());
-        self.keeper = RecordKeeper::load(records, &login, name, &mut self.machine).await;
+        RecordKeeper::load(records, &store.policy_state(), &login, name, &mut self.machine).await
     }
 
     async fn keep_record(&mut self) {

@@ -1,4 +1,4 @@
-//! The default mode takes the cheaper way: pages for a first copy, and for an upload only its own ranges.
+//! What an initial sync and an upload cost.
 
 use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Direction, End, Mode, Settings};
@@ -12,31 +12,17 @@ use crate::upstream::Profile;
 use crate::upstream_behaviour::Behaviour;
 
 #[test]
-fn first_copy_is_read_by_pages_and_proved_by_negentropy() {
-    let events = history(6_000, 10, &[1, 7]);
-    // The second relay's pages end after the first, which the comparison makes up for.
-    let stuck = Behaviour { ignores_until: true, results_max: 500, ..Behaviour::default() };
-    for (behaviour, mode, fetched) in [
-        (Profile::Strfry.behaviour(), Mode::Auto, 0),
-        (Profile::Strfry.behaviour(), Mode::Negentropy, 6_000),
-        (stuck, Mode::Auto, 5_500),
-    ] {
+fn pages_with_hidden_events_take_little_longer_than_the_default_which_reads_none() {
+    let events = history(12_000, 10, &[1, 1, 1, 1, 7, 7, 7, 4]);
+    let [by_ids, by_pages] = [Mode::Auto, Mode::Req].map(|mode| {
         let rng = &mut TestRng::seed_from_u64(1);
+        let behaviour = Behaviour { stated_results_max: Some(50), ..Profile::Strfry.behaviour() };
         let mut simulator = mirror(Settings { mode, ..once() }, behaviour, &events, rng);
-        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 6_000), "{mode:?}");
-        assert_eq!(simulator.counts().need, fetched, "{mode:?}");
-        assert_eq!(simulator.machine.progress().method, Some("negentropy"));
-    }
-}
-
-#[test]
-fn store_that_lacks_only_a_part_reads_no_pages() {
-    let events = history(12_000, 10, &[1]);
-    let rng = &mut TestRng::seed_from_u64(2);
-    let mut simulator = mirror(once(), Profile::Strfry.behaviour(), &events, rng);
-    events.iter().step_by(2).for_each(|event| _ = simulator.local.store.publish(event));
-    assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 12_000));
-    assert_eq!(simulator.counts().pages, 0);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 10_500), "{mode:?}");
+        assert_eq!(simulator.counts().pages > 0, mode == Mode::Req);
+        simulator.now()
+    });
+    assert!(by_pages < by_ids * 3 / 2, "{by_pages:?} and {by_ids:?} on the virtual clock");
 }
 
 #[test]

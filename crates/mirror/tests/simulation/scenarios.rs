@@ -242,12 +242,13 @@ fn refused_ids_are_remembered() {
     assert_eq!((counts.accepted, counts.refused), (20, 10));
     simulator.run(MINUTE * 60 * 10);
     let later = &simulator.machine.progress().counts;
-    assert_eq!((later.blocked, later.refused, later.sent), (10, 10, counts.sent));
+    // Each of the nine audits retries a sample of four.
+    assert_eq!((later.blocked, later.refused, later.sent), (10, 10, counts.sent + 9 * 4));
     assert!(later.gone <= 5 * 11, "{} times asked in vain", later.gone);
 }
 
 #[test]
-fn events_that_an_upstream_accepts_and_drops_are_sent_twice() {
+fn events_that_an_upstream_accepts_and_drops_are_not_sent_at_every_audit() {
     let events = notes(10);
     let swallowed = events.iter().map(|event| event.view().id()).collect();
     let behaviour = Behaviour { swallowed, ..Behaviour::default() };
@@ -255,7 +256,8 @@ fn events_that_an_upstream_accepts_and_drops_are_sent_twice() {
     let mut simulator = Simulator::new(settings(Direction::Up, Mode::Auto), behaviour, &mut rng);
     events.iter().for_each(|event| _ = simulator.local.store.publish(event));
     simulator.run(MINUTE * 60 * 10);
-    assert_eq!(simulator.machine.progress().counts.sent, 20);
+    // Two more tries of one event show that the relay never reports a duplicate.
+    assert_eq!(simulator.machine.progress().counts.sent, 12);
     assert_eq!(simulator.machine.progress().phase, Phase::Live);
 }
 

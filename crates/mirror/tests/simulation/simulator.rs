@@ -169,7 +169,12 @@ impl<'r> Simulator<'r> {
         self.summary = None;
         self.now += pause;
         self.upstream.served = 0;
+        self.upstream.neg_bytes = 0;
         self.upstream.asked.clear();
+    }
+
+    pub(crate) fn disconnect(&mut self) {
+        self.react(Side::From, vec![Reaction::Drop]);
     }
 
     pub(crate) fn heal_at(&mut self, time: Duration) {

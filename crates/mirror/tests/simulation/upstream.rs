@@ -55,7 +55,7 @@ pub(crate) struct Upstream {
     /// How many of them were refused for want of a login.
     pub refused_logins: u64,
     pub neg_opens: u64,
-    /// Bytes of its messages of NIP-77.
+    /// Bytes of its messages of NIP-77, since the mirror last started.
     pub neg_bytes: usize,
     /// Bytes of the records of events that it accepted.
     pub accepted_bytes: usize,
@@ -299,6 +299,9 @@ impl Upstream {
     }
 
     pub(crate) fn fan_out(&self, event: &Event, out: &mut Vec<Reaction>) {
+        if self.behaviour.profile == Some(Profile::Strfry) && PRIVATE.contains(&event.kind().0) {
+            return;
+        }
         for (sub, filters) in &self.live {
             if filters.iter().any(|filter| self.heeds(filter) && filter.matches(event.view())) {
                 send_event(sub, event, out);

@@ -1,6 +1,7 @@
 //! Upstreams that are drawn from all behaviours, alone and combined. A mirror is complete or says that it
 //! is not, it ends, and it is polite. `just simulate-mirror` runs 10,000 worlds.
 
+mod busy;
 mod live;
 mod memory;
 
@@ -169,7 +170,7 @@ fn escapes_the_list_check(behaviour: &Behaviour, filter: &Filter, wanted: &[Even
         && page.all(|event| behaviour.hidden.contains(&event.id()))
 }
 
-/// The cases that `docs/internals/completeness.md` lists as beyond any client, or outside the samples.
+/// The cases that `docs/reference/mirror.md` lists as beyond any client, or outside the samples.
 /// `wanted` are the upstream's matches.
 fn is_undetectable(
     simulator: &Simulator<'_>,

@@ -11,6 +11,7 @@ use bip340_batch::Verifier;
 use futures_util::future::Either;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
+use zeolite_mirror::program::revision;
 use zeolite_mirror::{
     LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
 };
@@ -250,6 +251,13 @@ impl LocalStore for MirroredStore {
             rules += &format!(" down_plugin {command}");
         }
         Some(Records::new(self.store.clone(), &rules, link.rules.evicts))
+    }
+
+    fn policy_state(&self) -> String {
+        let Some(lease) = self.link.borrow().lease.clone() else { return String::new() };
+        let policy = lease.app.policy.current();
+        let plugin = self.down_plugin.as_deref().or(policy.rules.plugin.as_deref());
+        format!("{} {:?}", policy.members_checksum(), plugin.map(revision))
     }
 
     fn for_upstream(&self, url: &RelayAddress, is_trusted: bool) -> Option<Self> {

@@ -127,10 +127,8 @@ impl Scheduler {
 
     fn advice(&self, finding: &Finding, upstream: &Upstream) -> &'static str {
         match finding.cause {
-            Cause::Login | Cause::PrivateKinds | Cause::Withheld
-                if self.has_people() && !self.logs_in(upstream) =>
-            {
-                "a login shows its key's private messages: add --auth-key-file and --auth-at people"
+            Cause::Login | Cause::PrivateKinds if self.has_people() && !self.logs_in(upstream) => {
+                "where the relay supports authentication, add --auth-key-file and --auth-at people"
             }
             _ => finding.advice,
         }

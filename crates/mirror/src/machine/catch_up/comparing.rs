@@ -1,6 +1,16 @@
-//! Comparing windows by NIP-77, in rounds, until nothing differs that is not explained. Windows that
-//! cannot be compared are left for pages.
+//! Compares windows by NIP-77. Windows that cannot be compared are left for pagination.
+//!
+//! ```text
+//!   survey --changed parts--> compare --> transfer --> keep the outline
+//!                                +--> check the set against REQ
+//! ```
+//!
+//! A window is done once every id from one complete comparison is accounted for: transferred, rejected or
+//! withheld. Events that arrive meanwhile belong to the live subscription or the next run. A comparison is
+//! repeated only if it was incomplete. A store that uploads also reads the changed parts back once, to learn
+//! which events the upstream accepts without listing them, and to outline both sets after the transfers.
 
+mod question;
 mod queue;
 mod setbacks;
 
@@ -8,27 +18,25 @@ use std::time::Duration;
 
 use zeolite_client::{Refusal, Refused};
 use zeolite_proto::EventId;
-use zeolite_reconcile::{Body, Ranges};
+use zeolite_reconcile::Writer;
 
-use self::queue::{Barrier, Preparation, Queue, Task};
+use self::queue::{Queue, Task};
 use self::setbacks::{Retries, Splits};
-use super::outlining::{Outlining, Rest, StagedOutlines};
-use super::own_ranges;
+use super::outlining::{Outlining, unstage};
 use super::work::{LocalHealth, Round, Setback, Work};
 use crate::machine::interface::{
     ComparisonId, Differences, Effect, ReconcileError, ReconcileStep, StepResult,
 };
 use crate::machine::limits::{ROUNDS_MAX, WINDOWS_WAITING_MAX};
 use crate::machine::outline;
-use crate::machine::peer::{PageOptions, Past, Probed, SessionEvent};
+use crate::machine::peer::{Probed, SessionEvent};
 use crate::machine::set_check::{Checked, SetCheck};
-use crate::machine::strategy::CompareMode;
+use crate::machine::span::Span;
+use crate::machine::strategy::Effort;
+use crate::machine::transfers::Mark;
 use crate::machine::verdict::Observation;
 use crate::machine::window::{PieceKey, Role, Window};
 use crate::settings::Settings;
-
-/// Events that a store of hardly any must lack, by the upstream's first answer, for pages to be faster.
-const PAGED_EVENTS_MIN: usize = 5_000;
 
 /// The newest events by which each set is checked.
 #[derive(Clone, Copy, Debug)]
@@ -42,9 +50,13 @@ pub(super) struct SampleSizes {
 /// One window under comparison.
 #[derive(Debug)]
 struct Comparison {
-    id: ComparisonId,
+    /// `None` until the local set is needed.
+    id: Option<ComparisonId>,
     task: Task,
+    frame_bytes_max: usize,
     outlining: Option<Outlining>,
+    /// The answer to the local side's first message, if a survey has made it unnecessary to send.
+    first_answer: Option<Vec<u8>>,
     /// The next message, until there is room for what its answer may list.
     held: Option<Vec<u8>>,
     is_answered: bool,
@@ -61,8 +73,28 @@ struct Comparison {
 }
 
 impl Comparison {
+    /// Opens the local set, from the first change on.
+    fn start(&mut self, work: &mut Work<'_>) {
+        let Task { window, changed, .. } = &self.task;
+        let mut span = window.span;
+        if let Some(changed) = changed.as_ref().filter(|changed| !changed.covers(span)) {
+            span.since = changed.iter().next().map_or(span.since, |first| first.since);
+            self.first_answer = Some(outline::differing_in(changed));
+        }
+        let filter = window.over(span).filter();
+        let step = ReconcileStep::Start { filter, frame_bytes_max: self.frame_bytes_max };
+        self.id = Some(work.compare(step));
+    }
+
+    fn pass_to_local_side(&self, message: Vec<u8>, work: &mut Work<'_>) {
+        if let Some(id) = self.id {
+            work.transfers.counts.rounds += u64::from(self.outlining.is_none());
+            work.peer.push_effect(Effect::Reconcile { id, step: ReconcileStep::Answer(message) });
+        }
+    }
+
     fn send_unsent(&mut self, work: &mut Work<'_>) {
-        let up = work.transfers.send_or_look_up(&std::mem::take(&mut self.unsent), work.peer);
+        let up = work.transfers.send_unlisted(&std::mem::take(&mut self.unsent), work.peer);
         if up.differs && self.task.rounds == 0 {
             self.check.iter_mut().for_each(SetCheck::note_upload);
         }
@@ -76,8 +108,8 @@ pub(super) struct Comparing {
     is_dry_run: bool,
     unsent_ids_max: usize,
     sample_sizes: SampleSizes,
-    staged: StagedOutlines,
-    /// The piece whose unchanged outline is checked by a sample. It differs from visit to visit.
+    jitter: f64,
+    /// The piece whose set a collector checks even if little has changed. It differs from visit to visit.
     sampled: Option<PieceKey>,
     queue: Queue,
     comparison: Option<Comparison>,
@@ -88,27 +120,22 @@ pub(super) struct Comparing {
 }
 
 impl Comparing {
-    /// `windows` have their deletions first. `is_first` if nothing is known of the upstream.
+    /// `windows` have their deletions first.
     pub(super) fn new(
         windows: Vec<Window>,
         sample_sizes: SampleSizes,
-        is_first: bool,
         settings: &Settings,
         jitter: f64,
-        work: &Work<'_>,
+        work: &mut Work<'_>,
     ) -> Self {
-        let preparation = match work.strategy.compare_mode {
-            CompareMode::Outlines => Preparation::Outline,
-            CompareMode::PagesFirst if is_first => Preparation::MaybePages,
-            _ => Preparation::None,
-        };
-        let queue = Queue::new(windows, preparation);
+        work.coverage.staged_outlines.clear();
+        let queue = Queue::new(windows, work.strategy.keeps_outlines);
         let sampled = queue.waiting.get((jitter * queue.waiting.len() as f64) as usize);
         Self {
             is_dry_run: settings.dry_run,
             unsent_ids_max: settings.limits.waiting_ids_max,
             sample_sizes,
-            staged: StagedOutlines::new(jitter, work),
+            jitter,
             sampled: sampled.or(queue.waiting.front()).map(|task| task.window.piece.key),
             queue,
             comparison: None,
@@ -120,7 +147,7 @@ impl Comparing {
     }
 
     pub(super) fn is_at_deletions(&self) -> bool {
-        self.queue.barrier == Barrier::Deletions
+        self.queue.is_at_deletions
     }
 
     pub(super) fn deadline(&self) -> Duration {
@@ -135,7 +162,7 @@ impl Comparing {
                 if !work.is_idle() {
                     break;
                 }
-                self.queue.barrier = Barrier::None;
+                self.queue.is_at_deletions = false;
             }
             if work.peer.now() < self.retries.resume_at {
                 break;
@@ -149,8 +176,10 @@ impl Comparing {
             {
                 break;
             } else if !self.begin_round(work) {
-                self.queue.left.iter().for_each(|window| self.staged.doubt(window));
-                self.staged.keep(work);
+                self.queue.left.iter().for_each(|window| unstage(window, work));
+                if !work.transfers.has_leftovers() {
+                    work.coverage.keep_staged_outlines();
+                }
                 return Some(std::mem::take(&mut self.queue.left));
             }
         }
@@ -158,17 +187,8 @@ impl Comparing {
     }
 
     fn compare(&mut self, task: Task, work: &mut Work<'_>) {
-        if task.preparation == Preparation::Pages {
-            // What the pages miss, the comparison finds. So their flaws are no evidence.
-            work.peer
-                .paging
-                .read(task.window.clone(), PageOptions { past: Past::Unread, is_thorough: false });
-            self.queue.barrier = Barrier::Pages;
-            return self.queue.waiting.push_front(Task::new(task.window));
-        }
         let filter = task.window.filter();
         let frame_bytes_max = work.peer.begin_session(filter.clone());
-        let id = work.compare(ReconcileStep::Start { filter, frame_bytes_max });
         work.transfers.counts.reconciliations += 1;
         work.transfers.begin_comparison();
         let SampleSizes { usual, unlimited } = self.sample_sizes;
@@ -176,17 +196,13 @@ impl Comparing {
             if work.peer.known().habits().ignores_limit { unlimited } else { usual };
         let check = (!task.is_checked)
             .then(|| SetCheck::new(task.window.clone(), sample_events, true, work.peer));
-        let outlining = (task.preparation == Preparation::Outline).then(|| {
-            let earlier = work.coverage.outline(&task.window, work.peer.wall());
-            Outlining::new(
-                task.window.clone(),
-                earlier,
-                self.sampled == Some(task.window.piece.key),
-            )
-        });
-        self.comparison = Some(Comparison {
-            id,
+        let outlining = (task.is_outlined && task.changed.is_none())
+            .then(|| Outlining::begin(&task.window, frame_bytes_max, work));
+        let comparison = self.comparison.insert(Comparison {
+            id: None,
+            frame_bytes_max,
             outlining,
+            first_answer: None,
             task: Task { moved: work.transfers.moved(), ..task },
             held: None,
             is_answered: false,
@@ -196,6 +212,14 @@ impl Comparing {
             differs: false,
             is_cut: false,
         });
+        match &comparison.outlining {
+            Some(Outlining { local: Some(_), .. }) => {
+                let step = ReconcileStep::Start { filter, frame_bytes_max: usize::MAX };
+                comparison.id = Some(work.compare(step));
+            }
+            Some(_) => {}
+            None => comparison.start(work),
+        }
     }
 
     fn pump_comparison(&mut self, work: &mut Work<'_>) {
@@ -225,19 +249,19 @@ impl Comparing {
             return;
         };
         work.peer.client.note_gain();
-        if !matches!(checked, Checked::Whole | Checked::Outdated { is_explained: true }) {
-            self.staged.doubt(&task.window);
-        }
         match checked {
-            Checked::Whole if !differs => {}
-            // A second comparison would list all that other upstreams have brought. Each needed event
-            // is accounted for, and the outline shows what the upstream gets meanwhile.
-            Checked::Whole if work.strategy.compare_mode == CompareMode::Outlines && !is_cut => {
-                self.note_dirty(Task { is_checked: true, is_settled: true, ..task }, is_cut, work);
-            }
+            Checked::Whole | Checked::Outdated { is_explained: true } if !differs => {}
             // A set that a passing fault has emptied must not be taken for the rest of a cut one.
+            Checked::Whole | Checked::Outdated { is_explained: true } if is_cut => {
+                self.note_dirty(Task { is_checked: false, ..task }, is_cut, work);
+            }
             Checked::Whole | Checked::Outdated { is_explained: true } => {
-                self.note_dirty(Task { is_checked: !is_cut, ..task }, is_cut, work);
+                let is_read_back = work.transfers.has_store
+                    && work.direction(&task.window).is_up()
+                    && !task.is_read_back;
+                let task =
+                    Task { is_checked: true, is_read_back, is_settled: !is_read_back, ..task };
+                self.note_dirty(task, is_cut, work);
             }
             Checked::Outdated { is_explained: false } if self.is_dry_run && task.rounds == 0 => {
                 self.queue.waiting.push_front(Task { rounds: 1, ..task });
@@ -251,24 +275,23 @@ impl Comparing {
         }
     }
 
-    /// Has windows that differed compared again. False if there are none.
+    /// Queues the windows that need another pass. False if there are none.
     fn begin_round(&mut self, work: &mut Work<'_>) -> bool {
         work.transfers.begin_comparison();
         let round = self.health.end_round(work);
         if round == Round::Hopeless {
             self.queue.dirty.clear();
-            self.staged.doubt_all();
+            work.coverage.staged_outlines.clear();
         }
         for task in std::mem::take(&mut self.queue.dirty) {
             if task.is_settled && round == Round::Clean {
                 continue;
             }
-            if task.rounds >= ROUNDS_MAX {
-                self.staged.doubt(&task.window);
-            }
+            unstage(&task.window, work);
             if task.rounds < ROUNDS_MAX {
                 let is_checked = task.is_checked && round == Round::Clean;
-                self.queue.waiting.push_back(Task { is_checked, is_settled: false, ..task });
+                let task = Task { is_checked, is_settled: false, changed: None, ..task };
+                self.queue.waiting.push_back(task);
             } else if task.moved == work.transfers.moved() || round == Round::Failed {
                 let Task { window, rounds, .. } = task;
                 work.evidence.add(Observation::StillDiffers { span: window.span, rounds });
@@ -278,9 +301,9 @@ impl Comparing {
         !self.queue.waiting.is_empty()
     }
 
-    /// Has a window compared again in the next round. A dry run moves nothing and needs none.
+    /// Keeps a window for the end of the round. A dry run transfers nothing, and so has only one.
     fn note_dirty(&mut self, task: Task, is_cut: bool, work: &Work<'_>) {
-        if !self.is_dry_run && task.window.piece.role != Role::EarlyDeletions {
+        if !self.is_dry_run {
             let has_moved = task.moved < work.transfers.moved();
             let rounds = if is_cut && has_moved { 0 } else { task.rounds + 1 };
             self.queue.dirty.push(Task { rounds, ..task });
@@ -300,54 +323,64 @@ impl Comparing {
     }
 
     pub(super) fn take_probed(&mut self, probed: Probed, work: &mut Work<'_>) {
-        match &mut self.comparison {
-            Some(Comparison { outlining: Some(outlining), .. }) => {
-                if let Some(rest) = outlining.take_probed(&probed) {
-                    self.end_outlining(rest, work);
-                }
-            }
-            Some(Comparison { check: Some(check), .. }) => check.take_probed(probed, work.peer),
-            _ => {}
+        if let Some(Comparison { check: Some(check), .. }) = &mut self.comparison {
+            check.take_probed(probed, work.peer);
         }
     }
 
-    /// Stages the new outline, and has the rest of the window compared.
-    fn end_outlining(&mut self, rest: Rest, work: &mut Work<'_>) {
-        let Some(Comparison { task, outlining, .. }) = &mut self.comparison else { return };
-        task.preparation = Preparation::None;
-        let window = task.window.clone();
-        outlining.take().into_iter().for_each(|outlining| self.staged.add(outlining));
-        match rest {
-            Rest::Whole => return,
-            Rest::Changed(span) => {
-                // A relay that begins to cut the set changes its first part.
-                let is_checked = span != window.span;
-                self.queue.waiting.push_front(Task { is_checked, ..Task::new(window.over(span)) });
-            }
-            Rest::Doubted(span) => self.queue.waiting.push_front(Task::new(window.over(span))),
-            Rest::Nothing => {}
+    /// Stages the new outline, and goes on to compare what has changed.
+    fn end_outlining(&mut self, work: &mut Work<'_>) {
+        let Some(comparison) = &mut self.comparison else { return };
+        let Some(mut outlining) = comparison.outlining.take() else { return };
+        let task = &mut comparison.task;
+        let has_unlisted =
+            outlining.local.is_some() && work.transfers.ledger.count(Mark::Refused) > 0;
+        if has_unlisted && task.rounds == 0 && outlining.upstream.is_replaced() {
+            self.setback = Some(Setback::Wiped);
+            return;
         }
-        work.peer.client.note_gain();
-        self.end_comparison(work);
+        let changed = outlining.changed(task.window.span);
+        let is_whole = changed.covers(task.window.span);
+        comparison.first_answer = Some(std::mem::take(&mut outlining.upstream.whole_answer));
+        outlining.stage(&task.window, self.jitter, work);
+        // A relay that begins to truncate its set changes the oldest part.
+        if work.strategy.effort_between_audits == Effort::Brief
+            && !changed.covers(Span::second(task.window.span.since))
+            && self.sampled != Some(task.window.piece.key)
+        {
+            task.is_checked = true;
+            comparison.check = None;
+        }
+        if task.changed.insert(changed).is_empty() {
+            comparison.is_compared = true;
+        } else if !is_whole && self.queue.has_deletions_before(task) {
+            self.wait_for_deletions(work);
+        } else {
+            comparison.start(work);
+        }
+    }
+
+    fn wait_for_deletions(&mut self, work: &mut Work<'_>) {
+        if let Some(Comparison { task, .. }) = self.end_comparison(work) {
+            self.queue.put_behind_deletions(task);
+        }
     }
 
     /// Takes what the upstream says in the session.
     pub(super) fn take_session(&mut self, event: SessionEvent, work: &mut Work<'_>) {
-        if let Some(Comparison { outlining: Some(outlining), .. }) = &mut self.comparison
-            && let SessionEvent::Answer(message) = &event
-        {
-            let Some(rest) = outlining.take_answer(message, work.peer) else { return };
-            self.end_outlining(rest, work);
-        }
         let Some(comparison) = &mut self.comparison else { return };
         match (event, &mut comparison.check) {
             (event, Some(check)) if comparison.is_compared => check.take_session(event),
             (_, None) if comparison.is_compared => {}
             (SessionEvent::Answer(message), check) => {
                 check.iter_mut().for_each(|check| check.observe(&message));
-                work.transfers.counts.rounds += 1;
-                let step = ReconcileStep::Answer(message);
-                work.peer.push_effect(Effect::Reconcile { id: comparison.id, step });
+                let Some(outlining) = &mut comparison.outlining else {
+                    return comparison.pass_to_local_side(message, work);
+                };
+                match outlining.upstream.handle_answer(&message) {
+                    Some(question) => work.peer.session.ask(question),
+                    None => self.end_outlining(work),
+                }
             }
             (SessionEvent::Interrupted, _) => self.interrupt("the session ends early".into(), work),
             (SessionEvent::Refused(refused), _) => {
@@ -361,7 +394,7 @@ impl Comparing {
     fn interrupt(&mut self, text: String, work: &mut Work<'_>) {
         let Some(Comparison { mut task, differs, .. }) = self.end_comparison(work) else { return };
         // Some relays end a session at a question that they do not expect.
-        task.preparation = Preparation::None;
+        task.is_outlined &= self.retries.interruptions == 0;
         if differs {
             // The differences found so far are being moved, and the next round finds the rest.
             return self.queue.dirty.push(task);
@@ -376,7 +409,7 @@ impl Comparing {
 
     /// Takes the local side's part of a comparison.
     pub(super) fn reconciled(&mut self, id: ComparisonId, result: StepResult, work: &mut Work<'_>) {
-        if self.comparison.as_ref().is_none_or(|comparison| comparison.id != id) {
+        if self.comparison.as_ref().is_none_or(|comparison| comparison.id != Some(id)) {
             return;
         }
         let refused = match result {
@@ -396,40 +429,22 @@ impl Comparing {
 
     fn take_step(&mut self, Differences { next, have, need }: Differences, work: &mut Work<'_>) {
         let Some(comparison) = &mut self.comparison else { return };
-        if comparison.outlining.is_some() {
-            comparison.held = Some(outline::question());
-            return;
+        if let Some(outlining) = &mut comparison.outlining {
+            let answer = next.unwrap_or_else(|| Writer::default().finish());
+            return match outlining.local.as_mut().and_then(|local| local.handle_answer(&answer)) {
+                Some(question) => comparison.pass_to_local_side(question, work),
+                None => outlining.ask_upstream(work),
+            };
         }
-        let mode = work.strategy.compare_mode;
-        let is_main = !comparison.task.window.is_deletions();
-        let needed = || need.iter().filter(|id| work.transfers.is_needed(id));
-        let mut gets_pages = false;
-        if comparison.task.preparation == Preparation::MaybePages {
-            // The first step is the local side's alone, and the second has the upstream's answer.
-            let is_answered = work.peer.session.is_answered();
-            gets_pages = is_answered
-                && is_main
-                && work.peer.download.is_alone()
-                && needed().nth(PAGED_EVENTS_MIN).is_some();
-            if gets_pages {
-                comparison.task.preparation = Preparation::Pages;
-            } else if is_answered || !next.as_deref().is_some_and(is_one_list) {
-                comparison.task.preparation = Preparation::None;
-            }
+        if let Some(answer) = comparison.first_answer.take() {
+            return comparison.pass_to_local_side(answer, work);
         }
-        // A collector has the events of other upstreams too.
-        let has_more = !have.is_empty() && mode != CompareMode::Outlines;
-        let awaits_deletions = is_main
-            && !self.queue.early_deletions.is_empty()
-            && (has_more || needed().next().is_some());
-        if gets_pages || awaits_deletions {
-            let Some(Comparison { task, .. }) = self.end_comparison(work) else { return };
-            return self.queue.put_behind_deletions(task);
-        }
-        let withheld =
-            if comparison.task.rounds == 0 { work.transfers.count_withheld(&need) } else { 0 };
-        if withheld > 0 {
-            work.evidence.add(Observation::Withheld(withheld));
+        let direction = work.direction(&comparison.task.window);
+        let has_more = direction.is_up() && !have.is_empty();
+        if self.queue.has_deletions_before(&comparison.task)
+            && (has_more || need.iter().any(|id| work.transfers.is_needed(id)))
+        {
+            return self.wait_for_deletions(work);
         }
         if comparison.task.rounds > 0 {
             work.transfers.insist(&need);
@@ -437,7 +452,7 @@ impl Comparing {
         let down = work.transfers.fetch(&need, work.peer);
         comparison.differs |= down.differs;
         comparison.is_cut |= down.is_cut;
-        if is_main {
+        if has_more {
             comparison.unsent.extend(have);
         }
         if comparison.check.is_none() || comparison.unsent.len() > self.unsent_ids_max {
@@ -445,11 +460,8 @@ impl Comparing {
         }
         comparison.is_answered = work.peer.session.is_answered();
         comparison.is_compared = next.is_none();
-        comparison.held = match mode {
-            CompareMode::Outlines => next.map(outline::without_ids),
-            CompareMode::OwnRanges => next.map(own_ranges::narrow),
-            CompareMode::Whole | CompareMode::PagesFirst => next,
-        };
+        let wants_all_ids = direction.is_down() || !work.transfers.has_store;
+        comparison.held = next.map(|message| question::without_ids(message, wants_all_ids));
         if comparison.is_compared {
             self.retries.note_success();
         }
@@ -464,7 +476,7 @@ impl Comparing {
         work.evidence.add(Observation::LocalFailed(text));
         self.queue.waiting.clear();
         self.queue.dirty.clear();
-        self.staged.doubt_all();
+        work.coverage.staged_outlines.clear();
     }
 
     fn refuse(&mut self, task: Task, refused: Refused, work: &mut Work<'_>) {
@@ -484,8 +496,8 @@ impl Comparing {
             self.leave(window, Refused::new(Refusal::Final, text), work);
         } else if let Some((older, newer)) = window.span.split(work.peer.wall()) {
             work.transfers.counts.splits += 1;
-            self.queue.waiting.push_front(Task::new(window.over(older)));
-            self.queue.waiting.push_front(Task::new(window.over(newer)));
+            self.queue.waiting.push_front(Task::new(window.over(older), false));
+            self.queue.waiting.push_front(Task::new(window.over(newer), false));
         } else {
             self.splits.large_seconds += 1;
             if window.piece.role == Role::EarlyDeletions {
@@ -513,17 +525,11 @@ impl Comparing {
         if role == Role::Private && refused.kind == Refusal::Auth && !work.peer.has_key {
             // Pages would be refused too, at some relays only after a wait for the login.
             let left = self.queue.left.extract_if(.., |window| window.piece.role == role);
-            left.for_each(|window| self.staged.doubt(&window));
+            left.for_each(|window| unstage(&window, work));
             return work.evidence.add(Observation::PrivateRefused(refused.text));
         }
         if role == Role::Main {
             work.evidence.add(Observation::NoNegentropy(refused));
         }
     }
-}
-
-/// Whether a first message lists the local side's ids, which it does for a set of hardly any.
-fn is_one_list(message: &[u8]) -> bool {
-    Ranges::new(message)
-        .is_ok_and(|mut ranges| ranges.all(|range| matches!(range.body, Body::Ids(_))))
 }

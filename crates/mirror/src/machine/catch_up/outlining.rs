@@ -1,160 +1,85 @@
-//! The first questions about a window of which an outline is kept. They decide how much of it must be
-//! compared.
-//!
-//! ```text
-//!   Taking --no earlier outline--------------------------------------------> the whole window
-//!      +---it differs---> Locating --the first part that differs-----------> from there on
-//!      +---it is equal--> Sampling --an event since the earlier outline----> from that time on
-//!                             +------none----------------------------------> nothing
-//! ```
-//!
-//! The sample finds a relay whose sets stay the same while it takes new events. That is a fault of the
-//! whole relay, so one window of a catch-up has it.
+//! Surveys a window's sets before they are compared: the local one if events are uploaded, and then the upstream's.
 
-use std::collections::HashMap;
+use zeolite_reconcile::Bound;
 
 use super::work::Work;
-use crate::machine::outline::{self, Outline};
-use crate::machine::peer::{Peer, Probed};
-use crate::machine::span::Span;
+use crate::machine::outline::{self, Outline, Survey};
+use crate::machine::span::{Span, Spans};
 use crate::machine::window::{PieceKey, Window};
+use crate::settings::Direction;
 
-/// How long an outline spares the whole comparison at most, and at least half as long. The second time
-/// is for a set of which the rules here have refused events, since they may be admitted later.
+/// The longest time between two comparisons of a whole set. Jitter shortens it by up to half.
 const LASTS_S: u64 = 14 * 24 * 3600;
-const WITH_REFUSALS_LASTS_S: u64 = 12 * 3600;
-
-#[derive(Debug)]
-enum Stage {
-    Taking,
-    Locating { taken_at: u64 },
-    Sampling { since: Span },
-}
-
-/// What is left to compare.
-#[derive(Debug)]
-pub(super) enum Rest {
-    /// The answer is the first of an ordinary comparison.
-    Whole,
-    /// The set has changed from some time on.
-    Changed(Span),
-    /// The set is the same, and the relay serves events of this span.
-    Doubted(Span),
-    Nothing,
-}
 
 #[derive(Debug)]
 pub(super) struct Outlining {
-    window: Window,
     earlier: Option<Outline>,
-    is_sampled: bool,
-    stage: Stage,
-    /// The message of the new outline, if the set has changed.
-    taken: Option<Vec<u8>>,
+    frame_bytes_max: usize,
+    pub local: Option<Survey>,
+    pub upstream: Survey,
 }
 
 impl Outlining {
-    pub(super) fn new(window: Window, earlier: Option<Outline>, is_sampled: bool) -> Self {
-        Self { window, earlier, is_sampled, stage: Stage::Taking, taken: None }
-    }
-
-    /// Takes an answer in the session. `None` if a further question was asked.
-    pub(super) fn take_answer(&mut self, answer: &[u8], peer: &mut Peer) -> Option<Rest> {
-        match self.stage {
-            Stage::Taking => self.take_outline(answer, peer),
-            Stage::Locating { taken_at } => {
-                let change = outline::first_change(answer).unwrap_or(taken_at);
-                Some(self.since(change.min(taken_at)).map_or(Rest::Nothing, Rest::Changed))
-            }
-            Stage::Sampling { .. } => None,
+    /// Asks the upstream its first question, unless the local set comes first.
+    pub(super) fn begin(window: &Window, frame_bytes_max: usize, work: &mut Work<'_>) -> Self {
+        let direction = work.direction(window);
+        let mut earlier = work.coverage.begin_outline(key(window, work), work.peer.wall());
+        let local = direction.is_up().then(|| {
+            let parts = earlier.as_mut().and_then(|earlier| earlier.local.take());
+            Survey::new(parts, work.strategy.refinements_max, usize::MAX)
+        });
+        let mut outlining = Self { earlier, frame_bytes_max, local, upstream: Survey::default() };
+        if outlining.local.is_none() {
+            outlining.ask_upstream(work);
         }
+        outlining
     }
 
-    fn take_outline(&mut self, answer: &[u8], peer: &mut Peer) -> Option<Rest> {
-        self.taken = outline::from_answer(answer).filter(|_| !outline::is_empty(answer));
-        let (Some(earlier), Some(taken)) = (&self.earlier, &self.taken) else {
-            return Some(Rest::Whole);
+    pub(super) fn ask_upstream(&mut self, work: &mut Work<'_>) {
+        let refinements_max = match &self.local {
+            // The cost of an upload follows the local set, however large the upstream's is.
+            Some(local) if !work.transfers.direction.is_down() => local.refinements(),
+            _ => work.strategy.refinements_max,
         };
-        if earlier.message != *taken {
-            peer.session.ask(earlier.message.clone());
-            self.stage = Stage::Locating { taken_at: earlier.taken_at };
-            return None;
+        let parts = self.earlier.as_ref().map(|earlier| earlier.upstream.clone());
+        self.upstream = Survey::new(parts, refinements_max, self.frame_bytes_max);
+        work.peer.session.ask(outline::mismatch([Bound::INFINITY]));
+    }
+
+    /// The times within `span` for which the earlier outline does not vouch.
+    pub(super) fn changed(&self, span: Span) -> Spans {
+        let mut outlined = Spans::default();
+        outlined.extend(self.earlier.as_ref().map(|earlier| earlier.span));
+        for survey in self.local.iter().chain([&self.upstream]) {
+            survey.changed.iter().for_each(|changed| outlined.remove(changed));
         }
-        self.taken = None;
-        let since = self.since(earlier.taken_at).filter(|_| self.is_sampled);
-        let Some(since) = since else { return Some(Rest::Nothing) };
-        peer.probe(self.window.over(since).filter().limit(1));
-        self.stage = Stage::Sampling { since };
-        None
+        outlined.gaps(span)
     }
 
-    pub(super) fn take_probed(&self, probed: &Probed) -> Option<Rest> {
-        let Stage::Sampling { since } = self.stage else { return None };
-        let is_empty = probed.as_ref().is_ok_and(Vec::is_empty);
-        Some(if is_empty { Rest::Nothing } else { Rest::Doubted(since) })
-    }
-
-    fn since(&self, since: u64) -> Option<Span> {
-        self.window.span.intersect(Span { since, ..Span::ALL })
-    }
-
-    /// The outline to keep once the rest is compared. It expires with the earlier one, which vouches
-    /// for the part that is not compared.
-    fn into_outline(self, began_at: u64, lasts_s: u64) -> Option<Outline> {
-        let expires_at = self.earlier.map_or(began_at + lasts_s, |earlier| earlier.expires_at);
-        let span = self.window.span;
-        Some(Outline { message: self.taken?, span, taken_at: began_at, expires_at })
+    /// Stages the new outline. It expires with the earlier one, which vouches for the unchanged parts.
+    pub(super) fn stage(self, window: &Window, jitter: f64, work: &mut Work<'_>) {
+        let taken_at = work.peer.wall().0;
+        let lasts_s = (LASTS_S as f64 * (1.0 + jitter) / 2.0) as u64;
+        let expires_at = self.earlier.map_or(taken_at + lasts_s, |earlier| earlier.expires_at);
+        let local = self.local.and_then(|survey| survey.taken);
+        let span = window.span;
+        let outline = |upstream| Outline { upstream, local, span, taken_at, expires_at };
+        if let Some(staged) = work.coverage.staged_outlines.get_mut(&key(window, work)) {
+            *staged = self.upstream.taken.map(outline);
+        }
     }
 }
 
-/// The outlines of one catch-up. They are kept if their windows end without a doubt.
-#[derive(Debug)]
-pub(super) struct StagedOutlines {
-    outlines: HashMap<PieceKey, Outline>,
-    lasts_s: u64,
-    /// The time of day, the epoch of the outlines, and the counts at the beginning.
-    began_at: u64,
-    epoch: u64,
-    invalid: u64,
-    blocked: u64,
+/// Drops the new outline of a window whose differences are not all accounted for.
+pub(super) fn unstage(window: &Window, work: &mut Work<'_>) {
+    work.coverage.staged_outlines.remove(&key(window, work));
 }
 
-impl StagedOutlines {
-    pub(super) fn new(jitter: f64, work: &Work<'_>) -> Self {
-        Self {
-            outlines: HashMap::new(),
-            lasts_s: (LASTS_S as f64 * (1.0 + jitter) / 2.0) as u64,
-            began_at: work.peer.wall().0,
-            epoch: work.coverage.outline_epoch(),
-            invalid: work.transfers.counts.invalid,
-            blocked: work.transfers.counts.blocked,
-        }
-    }
-
-    pub(super) fn add(&mut self, outlining: Outlining) {
-        let piece = outlining.window.piece.key;
-        let outline = outlining.into_outline(self.began_at, self.lasts_s);
-        self.outlines.extend(outline.map(|outline| (piece, outline)));
-    }
-
-    pub(super) fn doubt(&mut self, window: &Window) {
-        self.outlines.remove(&window.piece.key);
-    }
-
-    pub(super) fn doubt_all(&mut self) {
-        self.outlines.clear();
-    }
-
-    /// An event that was invalid may come valid next time, so no outline is kept after one.
-    pub(super) fn keep(&mut self, work: &mut Work<'_>) {
-        let counts = &work.transfers.counts;
-        if self.outlines.is_empty() || counts.invalid > self.invalid {
-            return;
-        }
-        if counts.blocked > self.blocked {
-            let latest = self.began_at + WITH_REFUSALS_LASTS_S;
-            self.outlines.values_mut().for_each(|it| it.expires_at = it.expires_at.min(latest));
-        }
-        work.coverage.keep_outlines(self.outlines.drain(), self.epoch, work.peer.wall());
+/// Runs in different directions share a record, but an outline only vouches for its own direction.
+fn key(window: &Window, work: &Work<'_>) -> PieceKey {
+    match work.direction(window) {
+        Direction::Down => window.piece.key,
+        Direction::Up => window.piece.key ^ 1,
+        Direction::Both => window.piece.key ^ 2,
     }
 }

@@ -1,5 +1,6 @@
-//! Asks for a sample of what the upstream has kept back, since it may have lifted its restriction. While it has
-//! not, no event comes. If one does, the record is wrong, and the catch-up does without that part of it.
+//! Tests the record by samples, since either side may have lifted a restriction: events that the upstream has
+//! withheld, private kinds that its pages have never had, and events that either side has rejected. If one of them
+//! now gets through, the catch-up does without that part of the record.
 
 use zeolite_client::PRIVATE_KINDS;
 use zeolite_proto::Filter;
@@ -10,48 +11,76 @@ use crate::machine::peer::Probed;
 use crate::machine::scope::private_part;
 use crate::machine::span::Span;
 use crate::machine::strategy::Effort;
-use crate::machine::transfers::Mark;
+use crate::machine::transfers::{Mark, Origin};
 use crate::machine::window::Window;
 
 /// Pieces that are asked for private kinds with the full effort, and the limit of each request.
 const PIECES_MAX: usize = 4;
 const PRIVATE_EVENTS: u64 = 4;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct RecordCheck {
-    /// Ids that the upstream has listed and not served. They are asked for first.
-    withheld: Option<Filter>,
+    /// Requests for events that are missing here, and the reason for each. They are sent first.
+    by_id: Vec<(Filter, Mark)>,
     /// Private kinds that its pages have never had, in spans that were read.
     unshown: Vec<Filter>,
 }
 
 impl RecordCheck {
-    pub(super) fn new(windows: &[Window], effort: Effort, work: &mut Work<'_>) -> Self {
+    /// `retries` if rejected events are due for another try.
+    pub(super) fn new(windows: &[Window], retries: bool, work: &mut Work<'_>) -> Self {
+        if retries && work.transfers.direction.is_up() {
+            work.transfers.ledger.refused_sample.ids().for_each(|id| _ = work.peer.upload.push(id));
+        }
+        if !work.transfers.direction.is_down() {
+            return Self::default();
+        }
+        let effort = work.strategy.effort_between_audits;
         let mut unshown: Vec<_> = windows.iter().filter_map(|it| unshown_part(it, work)).collect();
         let first = work.peer.wall().0 as usize % unshown.len().max(1);
         unshown.rotate_left(first);
         unshown.truncate(if effort == Effort::Full { PIECES_MAX } else { 1 });
-        let ids = &work.transfers.ledger.withheld_sample;
-        let withheld = (!ids.is_empty()).then(|| Filter::new().ids(ids).limit(ids.len() as u64));
-        Self { withheld, unshown }
+        let ledger = &work.transfers.ledger;
+        let blocked = ledger.blocked_sample.ids().filter(|_| retries).collect();
+        let by_id = [(&blocked, Mark::Blocked), (&ledger.withheld_sample, Mark::Withheld)]
+            .into_iter()
+            .filter(|(ids, _)| !ids.is_empty())
+            .map(|(ids, mark)| (Filter::new().ids(ids).limit(ids.len() as u64), mark));
+        Self { by_id: by_id.collect(), unshown }
     }
 
     /// True at the end.
     pub(super) fn pump(&mut self, work: &mut Work<'_>) -> bool {
-        let Some(filter) = self.withheld.as_ref().or(self.unshown.last()) else { return true };
-        if work.peer.probe.is_idle() {
+        let next = self.by_id.last().map(|(filter, _)| filter).or(self.unshown.last());
+        if let Some(filter) = next.filter(|_| work.peer.probe.is_idle()) {
             work.peer.probe(filter.clone());
         }
-        false
+        if next.is_some() || !work.is_idle() {
+            return false;
+        }
+        if work.transfers.ledger.blocked_sample.is_overturned {
+            work.retry(Mark::Blocked);
+            if !work.transfers.has_store {
+                work.retry_all();
+                work.coverage.forget(Span::ALL);
+            }
+        }
+        if work.transfers.ledger.refused_sample.is_overturned {
+            work.retry(Mark::Refused);
+        }
+        true
     }
 
     pub(super) fn take(&mut self, probed: Probed, work: &mut Work<'_>) {
         work.peer.client.note_gain();
         let is_empty = probed.as_ref().is_ok_and(Vec::is_empty);
-        if self.withheld.take().is_some() {
-            if !is_empty {
+        if let Some((_, mark)) = self.by_id.pop() {
+            if mark == Mark::Blocked {
+                for event in probed.into_iter().flatten() {
+                    work.transfers.receive(event, Origin::Fetched);
+                }
+            } else if !is_empty {
                 work.transfers.ledger.clear(Mark::Withheld);
-                work.transfers.ledger.withheld_sample.clear();
                 work.coverage.forget_outlines();
             }
             return;

@@ -6,9 +6,10 @@ use crate::machine::coverage::Coverage;
 use crate::machine::interface::{ComparisonId, Effect, ReconcileStep};
 use crate::machine::peer::Peer;
 use crate::machine::strategy::Strategy;
-use crate::machine::transfers::Transfers;
-use crate::machine::verdict::Evidence;
+use crate::machine::transfers::{Mark, Transfers};
+use crate::machine::verdict::{Evidence, REJECTED_HERE, REJECTED_THERE};
 use crate::machine::window::Window;
+use crate::settings::Direction;
 
 /// Rounds in a row in which the local side fails on events until a stage gives up.
 const FAILING_ROUNDS_MAX: u32 = 3;
@@ -29,6 +30,29 @@ impl Work<'_> {
         self.peer.is_idle() && !self.transfers.inbox.is_awaited()
     }
 
+    /// Windows of deletions are only downloaded.
+    pub(super) fn direction(&self, window: &Window) -> Direction {
+        if window.is_deletions() { Direction::Down } else { self.transfers.direction }
+    }
+
+    /// Forgets an explanation for differences, so that the next comparison finds those events again.
+    pub(in crate::machine) fn retry(&mut self, mark: Mark) {
+        if self.transfers.ledger.count(mark) > 0 {
+            self.coverage.forget_outlines();
+        }
+        self.transfers.ledger.clear(mark);
+        match mark {
+            Mark::Blocked => self.evidence.forget_all(REJECTED_HERE),
+            Mark::Refused => self.evidence.forget_all(REJECTED_THERE),
+            _ => {}
+        }
+    }
+
+    pub(in crate::machine) fn retry_all(&mut self) {
+        Mark::RECORDED.into_iter().for_each(|mark| self.retry(mark));
+        self.coverage.forget_outlines();
+    }
+
     /// Has the local side begin a comparison.
     pub(super) fn compare(&mut self, step: ReconcileStep) -> ComparisonId {
         self.last_comparison.0 += 1;
@@ -44,6 +68,8 @@ pub(super) enum Setback {
     /// The upstream may take this window's filter in smaller pieces.
     Refused(Window, Refused),
     Contradicted(String),
+    /// The upstream has lost its events, so the uploads that it did not list are due again.
+    Wiped,
 }
 
 /// Watches the failures of the local side from round to round.

@@ -140,10 +140,6 @@ impl Download {
         self.events.pop_front()
     }
 
-    pub(in crate::machine) fn is_alone(&self) -> bool {
-        self.claimant.as_ref().is_none_or(|claimant| claimant.is_alone())
-    }
-
     /// Gives back the memory of a catch-up.
     pub(super) fn shrink(&mut self) {
         self.fresh.shrink_to_fit();

@@ -371,10 +371,6 @@ impl Tail {
         let now = client.now();
         match ending {
             Ending::Answered { .. } => {
-                if client.known().habits().live_form == LiveForm::SinceNow {
-                    let text = "the relay ignores limits, so backdated events wait for an audit";
-                    client.trouble(text.to_owned());
-                }
                 let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
                 if let State::Opening { stored, .. } = subscription.state
                     && is_far_beyond(stored, subscription.filters.len())

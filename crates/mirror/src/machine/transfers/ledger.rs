@@ -10,18 +10,11 @@ use crate::machine::limits::{
 };
 use crate::machine::recent_ids::RecentIds;
 use crate::machine::record::IdLists;
-
-/// How long a running mirror remembers a refusal, and up to twice as long. Not for ever: what superseded
-/// an event may expire, a full relay gets room, rules change.
-const REFUSAL_KNOWN: Duration = Duration::from_secs(12 * 3600);
+use crate::machine::rejections::Sample;
 
 /// How long an ephemeral event is remembered, and up to twice as long: far more than it takes through
 /// any number of relays.
 const EPHEMERAL_KNOWN: Duration = Duration::from_secs(60);
-
-/// How often an event is sent that the relay accepts and then does not list: it may have been lost, but
-/// a relay that hides events must not get them for ever.
-const ACCEPTED_MAX: u8 = 2;
 
 /// Withheld ids that each catch-up asks for. While they stay withheld, the answer is a bare `EOSE`.
 const WITHHELD_SAMPLE: usize = 50;
@@ -32,7 +25,7 @@ const LATEST_UPLOADS: usize = 4;
 /// Why an event is on one side only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::machine) enum Mark {
-    /// The local side has a newer version or a deletion, or the event has expired.
+    /// The local side has a newer version or a deletion, has the event without listing it, or it has expired.
     Outdated,
     /// The local side refuses it by its rules.
     Blocked,
@@ -40,28 +33,37 @@ pub(in crate::machine) enum Mark {
     Withheld,
     /// It cannot be had in this catch-up.
     Skipped,
-    /// The upstream refuses it.
+    /// The upstream rejects it, or accepts it and does not list it.
     Refused,
+    /// The upstream has accepted it in this catch-up and on this connection.
+    Uploaded,
     /// The upstream has failed on it since the latest audit.
     Failed,
-    /// It went either way live since the latest comparison began, whose answers may be older.
+    /// It arrived live, or was uploaded, since the latest comparison began, whose answers may be older.
     SeenLive,
     /// It is ephemeral, and recently went either way.
     Ephemeral,
 }
 
+impl Mark {
+    /// The marks that outlast a restart.
+    pub(in crate::machine) const RECORDED: [Self; 4] =
+        [Self::Outdated, Self::Blocked, Self::Withheld, Self::Refused];
+}
+
 const MARKS: usize = Mark::Ephemeral as usize + 1;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::machine) struct Ledger {
     marks: [RecentIds; MARKS],
-    /// Ids that came down recently (0), or that the upstream accepted so many times.
+    /// Ids that came down recently (0), or that the upstream has accepted (1).
     recent: RecentIds,
     /// The beginnings of ids that an upstream without NIP-77 has shown or accepted.
     present: HashSet<u64>,
     /// Those whose presence this catch-up checks.
     doubted: HashSet<u64>,
-    /// The sample outlasts the marks, since a collector's outlines do too.
+    pub blocked_sample: Sample,
+    pub refused_sample: Sample,
     pub withheld_sample: Vec<EventId>,
     /// The latest events that an upstream without NIP-77 has accepted, the last one last, and the same as of the
     /// start of this connection. A relay that is rolled back loses those first.
@@ -71,17 +73,13 @@ pub(in crate::machine) struct Ledger {
     salt: u64,
     /// Grows whenever [`Ledger::lists`] changes.
     changes: u64,
-    /// Restored ids are as old as the machine.
-    started_at: Option<Duration>,
-}
-
-impl Default for Ledger {
-    fn default() -> Self {
-        Self::new(REFUSED_IDS_MAX, RECENT_IDS_MAX)
-    }
 }
 
 impl Ledger {
+    pub(super) fn large() -> Self {
+        Self::new(REFUSED_IDS_MAX, RECENT_IDS_MAX)
+    }
+
     /// The ledger of an upstream that a list names.
     pub(in crate::machine) fn small() -> Self {
         Self::new(LISTED_REFUSED_IDS_MAX, LISTED_REFUSED_IDS_MAX)
@@ -93,39 +91,37 @@ impl Ledger {
         Self {
             marks: std::array::from_fn(|mark| RecentIds::new(size(mark))),
             recent: RecentIds::new(recent_ids_max),
-            present: HashSet::new(),
-            doubted: HashSet::new(),
-            withheld_sample: Vec::new(),
-            latest_uploads: Vec::new(),
-            uploads_before_connection: Vec::new(),
-            salt: 0,
-            changes: 0,
-            started_at: None,
+            ..Self::default()
         }
     }
 
     pub(super) fn mark(&mut self, id: &EventId, mark: Mark) {
         self.marks[mark as usize].insert(id, 0);
-        self.changes += u64::from(matches!(mark, Mark::Outdated | Mark::Withheld));
+        self.changes += u64::from(Mark::RECORDED.contains(&mark));
     }
 
     pub(super) fn has(&self, id: &EventId, mark: Mark) -> bool {
         self.marks[mark as usize].contains(id)
     }
 
+    pub(in crate::machine) fn count(&self, mark: Mark) -> u64 {
+        self.marks[mark as usize].len() as u64
+    }
+
     pub(in crate::machine) fn clear(&mut self, mark: Mark) {
+        match mark {
+            Mark::Blocked => self.blocked_sample = Sample::default(),
+            Mark::Refused => self.refused_sample = Sample::default(),
+            Mark::Withheld => self.withheld_sample.clear(),
+            _ => {}
+        }
         self.marks[mark as usize].clear();
-        self.changes += u64::from(matches!(mark, Mark::Outdated | Mark::Withheld));
+        self.changes += u64::from(Mark::RECORDED.contains(&mark));
     }
 
     /// Forgets what is too old.
     pub(in crate::machine) fn set_now(&mut self, now: Duration) {
-        let now = now - *self.started_at.get_or_insert(now);
         self.marks[Mark::Ephemeral as usize].forget_after(EPHEMERAL_KNOWN, now);
-        for mark in [Mark::Outdated, Mark::Blocked, Mark::Withheld, Mark::Refused] {
-            self.marks[mark as usize].forget_after(REFUSAL_KNOWN, now);
-        }
-        self.recent.forget_after(REFUSAL_KNOWN, now);
     }
 
     pub(super) fn is_refused_here(&self, id: &EventId) -> bool {
@@ -134,9 +130,7 @@ impl Ledger {
 
     /// Whether there is a reason why the upstream lacks this event.
     pub(in crate::machine) fn is_explained_there(&self, id: &EventId) -> bool {
-        self.has(id, Mark::Refused)
-            || self.has(id, Mark::Failed)
-            || self.recent.get(id).is_some_and(|accepted| accepted >= ACCEPTED_MAX)
+        self.has(id, Mark::Refused) || self.has(id, Mark::Failed)
     }
 
     pub(super) fn note_received(&mut self, id: &EventId) {
@@ -146,13 +140,8 @@ impl Ledger {
     }
 
     pub(super) fn note_accepted(&mut self, id: &EventId) {
-        let accepted = self.recent.get(id).unwrap_or(0);
-        self.recent.insert(id, accepted.saturating_add(1));
-    }
-
-    /// Has an accepted event count as explained if the upstream does not list it.
-    pub(super) fn note_sent_enough(&mut self, id: &EventId) {
-        self.recent.insert(id, ACCEPTED_MAX);
+        self.recent.insert(id, 1);
+        self.mark(id, Mark::SeenLive);
     }
 
     pub(super) fn note_upload(&mut self, id: EventId) {
@@ -164,6 +153,7 @@ impl Ledger {
     }
 
     pub(in crate::machine) fn note_connection(&mut self) {
+        self.clear(Mark::Uploaded);
         self.uploads_before_connection.clone_from(&self.latest_uploads);
     }
 
@@ -241,6 +231,10 @@ impl Ledger {
         IdLists {
             outdated: self.marks[Mark::Outdated as usize].to_bytes(),
             withheld: self.marks[Mark::Withheld as usize].to_bytes(),
+            blocked: self.marks[Mark::Blocked as usize].to_bytes(),
+            refused: self.marks[Mark::Refused as usize].to_bytes(),
+            blocked_sample: self.blocked_sample.clone(),
+            refused_sample: self.refused_sample.clone(),
             withheld_sample: self.withheld_sample.iter().flat_map(|id| id.0).collect(),
             present: self.present.iter().flat_map(|beginning| beginning.to_be_bytes()).collect(),
             latest_uploads: self.latest_uploads.iter().flat_map(|id| id.0).collect(),
@@ -250,6 +244,10 @@ impl Ledger {
     pub(in crate::machine) fn restore(&mut self, lists: &IdLists) {
         self.marks[Mark::Outdated as usize].extend_from_bytes(&lists.outdated);
         self.marks[Mark::Withheld as usize].extend_from_bytes(&lists.withheld);
+        self.marks[Mark::Blocked as usize].extend_from_bytes(&lists.blocked);
+        self.marks[Mark::Refused as usize].extend_from_bytes(&lists.refused);
+        self.blocked_sample = lists.blocked_sample.clone();
+        self.refused_sample = lists.refused_sample.clone();
         let sample = lists.withheld_sample.as_chunks().0.iter().take(WITHHELD_SAMPLE);
         self.withheld_sample = sample.copied().map(EventId).collect();
         let uploads = lists.latest_uploads.as_chunks().0.iter().take(LATEST_UPLOADS);

@@ -5,7 +5,7 @@ use std::error::Error;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -13,9 +13,11 @@ use tokio::time::Instant;
 use zeolite_proto::Filter;
 
 use super::{
-    Records, Saved, StoreMark, VERSION, digest, prepare_dir, removals, remove_unused, replace_file,
+    Records, Saved, StoreMark, Terms, VERSION, digest, prepare_dir, removals, remove_unused,
+    replace_file,
 };
 use crate::machine::{Machine, Span};
+use crate::program::revision;
 use crate::settings::Settings;
 
 /// How fast a record is rewritten at most. One of 100 kB is saved every second.
@@ -34,6 +36,7 @@ pub(in crate::net) struct RecordKeeper {
     name: String,
     path: PathBuf,
     records: Records,
+    terms: Terms,
     /// The bytes of the journal of removals that the machine has been told.
     removals: u64,
     /// [`Machine::record_changes`] at the latest save.
@@ -50,6 +53,7 @@ impl RecordKeeper {
     /// change. `None` if no record can be kept.
     pub(in crate::net) async fn load(
         records: Records,
+        policy_state: &str,
         login: &str,
         purpose: Option<String>,
         machine: &mut Machine,
@@ -74,6 +78,7 @@ impl RecordKeeper {
             name,
             path,
             records: records.clone(),
+            terms: terms(policy_state, machine.settings()),
             removals,
             saved_changes: 0,
             saving: None,
@@ -82,6 +87,11 @@ impl RecordKeeper {
         };
         if let Some(saved) = saved {
             machine.resume(saved.record);
+            match saved.terms {
+                Some(terms) if terms.settings != keeper.terms.settings => machine.retry_all(),
+                Some(terms) if terms.policy_state == keeper.terms.policy_state => {}
+                _ => machine.retry_blocked(),
+            }
             keeper.records.rules = saved.rules;
             keeper.removals = saved.removals;
             keeper.inform(records, machine);
@@ -131,11 +141,12 @@ impl RecordKeeper {
         let record = machine.record();
         let Records { store, rules } = self.records.clone();
         let (path, removals) = (self.path.clone(), self.removals);
+        let terms = Some(self.terms.clone());
         self.saving = Some(spawn_blocking(move || {
             // The store has all events of the record by now.
             let store = StoreMark::of(&store)?;
-            let json =
-                serde_json::to_vec(&Saved { version: VERSION, store, rules, removals, record })?;
+            let saved = Saved { version: VERSION, store, rules, terms, removals, record };
+            let json = serde_json::to_vec(&saved)?;
             replace_file(&path, &json)?;
             Ok(Instant::now() + Duration::from_secs(json.len() as u64 / SAVED_BYTES_PER_S))
         }));
@@ -161,6 +172,15 @@ impl RecordKeeper {
             Err(_) => {}
         }
     }
+}
+
+/// A bound of time counts by the magnitude of its age, which stays the same for `--since 30d`.
+fn terms(policy_state: &str, settings: &Settings) -> Terms {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+    let bounds = settings.all_filters().iter().flat_map(|filter| [filter.since, filter.until]);
+    let ages: Vec<_> = bounds.map(|bound| now.checked_sub(bound?.0)?.checked_ilog2()).collect();
+    let settings = format!("{ages:?} {:?}", settings.up_plugin.as_deref().map(revision));
+    Terms { policy_state: digest(policy_state), settings: digest(settings) }
 }
 
 /// A hash, since the URL may hold a secret. The bounds of time are left out: an age gives other ones at

@@ -2,23 +2,18 @@
 
 use std::collections::VecDeque;
 
+use crate::machine::span::Spans;
 use crate::machine::window::{Role, Window};
-
-/// What comes before the comparison of a window.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Preparation {
-    None,
-    /// The window is a whole piece whose outline has not been taken.
-    Outline,
-    /// The window is a whole piece of a first copy. It gets [`Self::Pages`] if the store lacks nearly all of it.
-    MaybePages,
-    Pages,
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct Task {
     pub window: Window,
-    pub preparation: Preparation,
+    /// Only a whole piece has an outline.
+    pub is_outlined: bool,
+    /// The times to compare, once a survey has found them.
+    pub changed: Option<Spans>,
+    /// Whether this is the pass that shows which uploads the upstream lists.
+    pub is_read_back: bool,
     /// Whether the upstream's set needs no check any more.
     pub is_checked: bool,
     /// Whether it is compared again only if the local side has failed on an event.
@@ -30,31 +25,29 @@ pub(super) struct Task {
 }
 
 impl Task {
-    pub(super) fn new(window: Window) -> Self {
-        // The check of a main window covers its deletions.
-        let is_checked = window.piece.role == Role::EarlyDeletions;
-        let preparation = Preparation::None;
-        Self { window, preparation, is_checked, is_settled: false, rounds: 0, moved: 0 }
+    pub(super) fn new(window: Window, is_outlined: bool) -> Self {
+        Self {
+            // The check of a main window covers its deletions.
+            is_checked: window.piece.role == Role::EarlyDeletions,
+            window,
+            is_outlined,
+            changed: None,
+            is_read_back: false,
+            is_settled: false,
+            rounds: 0,
+            moved: 0,
+        }
     }
-}
-
-/// What the next window waits for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Barrier {
-    None,
-    /// Other windows wait until the deletions are in.
-    Deletions,
-    /// A first copy is being read.
-    Pages,
 }
 
 #[derive(Debug)]
 pub(super) struct Queue {
     pub waiting: VecDeque<Task>,
-    pub barrier: Barrier,
+    /// Other windows wait until the deletions are stored.
+    pub is_at_deletions: bool,
     /// Deletions that are pulled first as soon as something differs.
-    pub early_deletions: Vec<Window>,
-    /// Windows that differed. They are compared again when everything found was moved.
+    pub early_deletions: VecDeque<Task>,
+    /// Windows that differed. They may be compared again once everything found was transferred.
     pub dirty: Vec<Task>,
     /// Windows that cannot be compared.
     pub left: Vec<Window>,
@@ -62,40 +55,27 @@ pub(super) struct Queue {
 
 impl Queue {
     /// `windows` have their deletions first.
-    pub(super) fn new(windows: Vec<Window>, preparation: Preparation) -> Self {
-        let is_early = |window: &Window| window.piece.role == Role::EarlyDeletions;
-        let (early_deletions, windows): (Vec<_>, Vec<_>) = windows.into_iter().partition(is_early);
-        let has_deletions = windows.first().is_some_and(Window::is_deletions);
-        Self {
-            waiting: windows
-                .into_iter()
-                .map(|window| Task { preparation, ..Task::new(window) })
-                .collect(),
-            barrier: if has_deletions { Barrier::Deletions } else { Barrier::None },
-            early_deletions,
-            dirty: Vec::new(),
-            left: Vec::new(),
-        }
+    pub(super) fn new(windows: Vec<Window>, is_outlined: bool) -> Self {
+        let tasks = windows.into_iter().map(|window| Task::new(window, is_outlined));
+        let (early_deletions, waiting): (_, VecDeque<_>) =
+            tasks.partition(|task| task.window.piece.role == Role::EarlyDeletions);
+        let is_at_deletions = waiting.front().is_some_and(|task| task.window.is_deletions());
+        Self { waiting, is_at_deletions, early_deletions, dirty: Vec::new(), left: Vec::new() }
     }
 
     /// Whether the next window waits until all that was asked for is done.
     pub(super) fn is_at_barrier(&self) -> bool {
-        match self.barrier {
-            Barrier::None => false,
-            Barrier::Deletions => {
-                !self.waiting.front().is_some_and(|task| task.window.is_deletions())
-            }
-            Barrier::Pages => true,
-        }
+        self.is_at_deletions && !self.waiting.front().is_some_and(|task| task.window.is_deletions())
     }
 
-    /// Has this task wait behind the early deletions.
+    pub(super) fn has_deletions_before(&self, task: &Task) -> bool {
+        !task.window.is_deletions() && !self.early_deletions.is_empty()
+    }
+
     pub(super) fn put_behind_deletions(&mut self, task: Task) {
         self.waiting.push_front(task);
-        for window in self.early_deletions.drain(..) {
-            self.waiting.push_front(Task::new(window));
-            self.barrier = Barrier::Deletions;
-        }
+        self.early_deletions.drain(..).for_each(|task| self.waiting.push_front(task));
+        self.is_at_deletions = true;
     }
 
     /// Leaves this window and all of its role. With a main one, all windows are left.

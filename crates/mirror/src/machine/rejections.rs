@@ -1,0 +1,77 @@
+//! What a record keeps about rejected events besides their ids: a sample to retry, and the notes for the user.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use zeolite_proto::EventId;
+
+use super::members::short_hash;
+use super::verdict::{Evidence, Observation, REJECTED_HERE, REJECTED_THERE};
+
+const EVENTS_PER_REASON: u8 = 4;
+const EVENTS_MAX: usize = 32;
+
+/// The latest events that were rejected for each reason. Uploads go from old to new, so these are also the first
+/// to pass a higher age limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Sample {
+    ids: BTreeMap<u64, [u8; 32]>,
+    /// The latest event that the other side has without listing it.
+    pub unlisted: Option<[u8; 32]>,
+    /// A sampled event was accepted, or is gone, so the sample no longer vouches for the other events.
+    pub is_overturned: bool,
+}
+
+impl Sample {
+    /// Words with digits are timestamps, sizes or ids, and do not make another reason.
+    pub(super) fn add(&mut self, id: &EventId, reason: &str) {
+        let words: String = reason.split(' ').filter(|it| !it.contains(char::is_numeric)).collect();
+        self.ids.insert(short_hash(words) ^ u64::from(id.0[31] % EVENTS_PER_REASON), id.0);
+        if self.ids.len() > EVENTS_MAX {
+            self.ids.pop_last();
+        }
+    }
+
+    pub(super) fn ids(&self) -> impl Iterator<Item = EventId> {
+        self.ids.values().copied().chain(self.unlisted).map(EventId)
+    }
+
+    pub(super) fn note_passed(&mut self, id: &EventId) {
+        let is_sampled = self.ids().any(|sampled| sampled == *id);
+        self.is_overturned |= is_sampled;
+    }
+}
+
+/// The saved form of an [`Observation`] about rejected events, which later runs report without transferring them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Note {
+    RefusedHere(String),
+    Protected,
+    RefusedThere(String),
+    TooLarge([u8; 32], usize),
+}
+
+impl Note {
+    /// Each note with its number of events.
+    pub(super) fn all_of(evidence: &Evidence) -> Vec<(Self, u64)> {
+        let notes = REJECTED_HERE.into_iter().chain(REJECTED_THERE).filter_map(|cause| {
+            let note = match evidence.first(cause)?.clone() {
+                Observation::RefusedHere(text) => Self::RefusedHere(text),
+                Observation::RefusedThere(text) => Self::RefusedThere(text),
+                Observation::TooLarge { id, bytes } => Self::TooLarge(id.0, bytes),
+                _ => Self::Protected,
+            };
+            Some((note, evidence.count(cause)))
+        });
+        notes.collect()
+    }
+
+    pub(super) fn into_observation(self) -> Observation {
+        match self {
+            Self::RefusedHere(text) => Observation::RefusedHere(text),
+            Self::Protected => Observation::Protected,
+            Self::RefusedThere(text) => Observation::RefusedThere(text),
+            Self::TooLarge(id, bytes) => Observation::TooLarge { id: EventId(id), bytes },
+        }
+    }
+}

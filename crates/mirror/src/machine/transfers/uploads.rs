@@ -1,0 +1,240 @@
+//! Which local events go to the upstream, and what its responses mean.
+
+use zeolite_client::{UploadEvent, UploadOutcome, UploadReason, prefix};
+use zeolite_proto::{Event, EventId};
+
+use super::{Found, Mark, Transfers};
+use crate::machine::peer::{DownloadEvent, Peer};
+use crate::machine::verdict::Observation;
+
+/// By how much the queue of live events may exceed its bound if no audit will find what is dropped.
+const LIVE_ONLY_QUEUE_TIMES: usize = 4;
+
+impl Transfers {
+    /// Whether it is open if the upstream has an event of the local side.
+    pub(in crate::machine) fn is_unknown_there(&self, id: &EventId) -> bool {
+        !self.ledger.is_present(id) && !self.ledger.is_explained_there(id)
+    }
+
+    /// Notes that the relay in the place of the store lists an event and does not give it.
+    pub(in crate::machine) fn note_withheld_here(&mut self, id: &EventId) {
+        self.ledger.mark(id, Mark::Refused);
+    }
+
+    /// As [`Self::send`] for what a NIP-77 set lacks. Events that the upstream has just accepted are not sent
+    /// again, since relays hide private events and some truncate their sets. A restore asks for them by id.
+    pub(in crate::machine) fn send_unlisted(&mut self, have: &[EventId], peer: &mut Peer) -> Found {
+        let is_hidden = |id: &EventId| {
+            let is_restored = self.with_delivery(|delivery| delivery.has_accepted(id));
+            is_restored.unwrap_or_else(|| self.ledger.has(id, Mark::Uploaded))
+                && !self.ledger.is_explained_there(id)
+                && !self.ledger.has(id, Mark::SeenLive)
+        };
+        let (hidden, missing): (Vec<_>, Vec<_>) = have.iter().copied().partition(is_hidden);
+        let mut found = self.send(&missing, peer);
+        for id in &hidden {
+            if self.delivery.is_none() || peer.lookup.push(*id) {
+                self.note_unlisted(id);
+            } else {
+                found = Found { differs: true, is_cut: true };
+            }
+        }
+        found
+    }
+
+    /// Takes the result of a restore's lookup during a comparison.
+    pub(in crate::machine) fn take_lookup(&self, event: DownloadEvent) {
+        self.with_delivery(|delivery| match event {
+            DownloadEvent::Came(event) => delivery.note_served(&event.id()),
+            DownloadEvent::Settled { .. } => {}
+            DownloadEvent::Withheld(id) => delivery.note_absent(id),
+            DownloadEvent::Unserved(ids, _) => ids.iter().for_each(|id| delivery.note_absent(*id)),
+        });
+    }
+
+    /// Begins to send what only the local side has.
+    pub(in crate::machine) fn send(&mut self, have: &[EventId], peer: &mut Peer) -> Found {
+        let mut found = Found::default();
+        self.with_delivery(|delivery| have.iter().for_each(|id| delivery.note_absent(*id)));
+        let (_, waiting) = peer.waiting();
+        for id in have.iter().filter(|_| self.direction.is_up()) {
+            if self.ledger.is_explained_there(id) || self.ledger.has(id, Mark::Skipped) {
+                continue;
+            }
+            found.differs = true;
+            if self.ledger.has(id, Mark::SeenLive) {
+                // The next comparison tells whether the relay lacks it.
+            } else if self.is_dry_run {
+                self.ledger.mark(id, Mark::Skipped);
+                self.counts.have += 1;
+            } else if let Some(delivery) = &self.delivery {
+                delivery.lock().defer(*id);
+            } else {
+                found.is_cut |= !peer.upload.push(*id);
+            }
+        }
+        self.counts.have += (peer.waiting().1 - waiting) as u64;
+        found
+    }
+
+    /// Begins to send what a restore has found missing, in its order, and then to ask for what was rejected.
+    /// False if there is nothing. `is_compared` if no window is left for another stage.
+    pub(in crate::machine) fn send_deferred(&mut self, is_compared: bool, peer: &mut Peer) -> bool {
+        let Some(delivery) = &self.delivery else { return false };
+        let mut delivery = delivery.lock();
+        delivery.is_compared = is_compared;
+        let due = delivery.due.len();
+        if due == 0 {
+            let rejected = delivery.rejected.len();
+            delivery.rejected.retain(|id| !peer.lookup.push(*id));
+            return rejected > 0;
+        }
+        delivery.due.retain(|_, id| !peer.upload.push(*id));
+        self.counts.have += (due - delivery.due.len()) as u64;
+        true
+    }
+
+    /// Sends a new local event, unless it came from the upstream. False if there is no room for it.
+    pub(in crate::machine) fn send_live(&mut self, event: Event, peer: &mut Peer) -> bool {
+        let id = event.id();
+        if event.kind().is_never_relayed() || !self.scope.offers(event.view()) {
+            return true;
+        }
+        if event.kind().is_ephemeral() {
+            if !self.ledger.has(&id, Mark::Ephemeral) && peer.send_ephemeral(&event) {
+                self.ledger.mark(&id, Mark::Ephemeral);
+            }
+            return true;
+        }
+        if self.ledger.has_moved(&id)
+            || self.inbox.contains(&id)
+            || self.ledger.has(&id, Mark::Refused)
+        {
+            return true;
+        }
+        let has_room =
+            peer.upload.has_room(if self.is_live_only { LIVE_ONLY_QUEUE_TIMES } else { 1 });
+        if has_room {
+            peer.upload.push_event(event);
+        }
+        has_room
+    }
+
+    /// Notes what became of an event at the upstream. Returns what that says about the result.
+    pub(in crate::machine) fn note_upload(
+        &mut self,
+        event: UploadEvent,
+        peer: &mut Peer,
+    ) -> Option<Observation> {
+        match event {
+            UploadEvent::Sent => self.counts.sent += 1,
+            UploadEvent::EphemeralDropped => self.counts.ephemeral_dropped += 1,
+            UploadEvent::EphemeralAnswered(fate) => self.count_fate(&fate),
+            UploadEvent::Done { id, why_sent, outcome: fate } => {
+                if self.ledger.has(&id, Mark::Refused) && !self.note_retry(&id, &fate, peer) {
+                    return None;
+                }
+                self.count_fate(&fate);
+                self.with_delivery(|delivery| delivery.note_outcome(id, &fate));
+                self.note_fate(&id, why_sent, &fate);
+                // What a missing login means depends on whether other events get through.
+                if !matches!(fate, UploadOutcome::Barred(_)) {
+                    return Observation::of_upload(id, fate);
+                }
+            }
+        }
+        None
+    }
+
+    /// Notes the outcome for an event whose absence is already explained. True if that outcome is news.
+    fn note_retry(&mut self, id: &EventId, fate: &UploadOutcome, peer: &mut Peer) -> bool {
+        use UploadOutcome::{Accepted, Duplicate, Superseded, Unread};
+        let is_second_try = self.ledger.has(id, Mark::Uploaded);
+        self.ledger.mark(id, Mark::Uploaded);
+        let sample = &mut self.ledger.refused_sample;
+        let is_unlisted = sample.unlisted == Some(id.0);
+        match fate {
+            // The relay has lost the event, unless it never says `duplicate:`. A second try tells which.
+            Accepted if is_unlisted && !is_second_try => _ = peer.upload.push(*id),
+            Accepted if is_unlisted => sample.unlisted = None,
+            Duplicate | Superseded if is_unlisted && !is_second_try => {}
+            Accepted | Duplicate | Superseded | Unread => sample.note_passed(id),
+            _ => {}
+        }
+        if refusal_word(fate) == Some("policy") {
+            self.counts.sent = self.counts.sent.saturating_sub(1);
+        }
+        !is_unlisted && *fate == Accepted
+    }
+
+    fn note_unlisted(&mut self, id: &EventId) {
+        self.ledger.mark(id, Mark::Refused);
+        self.ledger.refused_sample.unlisted = Some(id.0);
+    }
+
+    fn note_refused(&mut self, id: &EventId, reason: &str) {
+        self.ledger.mark(id, Mark::Refused);
+        self.ledger.refused_sample.add(id, reason);
+    }
+
+    fn count_fate(&mut self, fate: &UploadOutcome) {
+        let counts = &mut self.counts;
+        match fate {
+            UploadOutcome::Accepted => counts.accepted += 1,
+            UploadOutcome::Duplicate | UploadOutcome::Superseded => counts.accepted_duplicate += 1,
+            _ => counts.refused += u64::from(refusal_word(fate).is_some()),
+        }
+        if let Some(word) = refusal_word(fate) {
+            *counts.refused_there.entry(word).or_default() += 1;
+            // The policy program has kept it from being sent.
+            counts.sent = counts.sent.saturating_sub(u64::from(word == "policy"));
+        }
+    }
+
+    fn note_fate(&mut self, id: &EventId, why_sent: UploadReason, fate: &UploadOutcome) {
+        match fate {
+            UploadOutcome::Accepted | UploadOutcome::Duplicate => {
+                self.ledger.note_accepted(id);
+                if self.tracks_presence {
+                    self.ledger.note_upload(*id);
+                }
+                self.note_present(id);
+                if why_sent == UploadReason::CatchUp {
+                    self.ledger.mark(id, Mark::Uploaded);
+                    // Without a store nothing is read back, so only a repetition shows a hidden event.
+                    if !self.has_store && *fate == UploadOutcome::Duplicate {
+                        self.note_unlisted(id);
+                    }
+                }
+            }
+            UploadOutcome::Superseded => {
+                self.note_present(id);
+                self.note_unlisted(id);
+            }
+            UploadOutcome::Protected => self.ledger.mark(id, Mark::Refused),
+            UploadOutcome::Refused(text) => self.note_refused(id, text),
+            UploadOutcome::TooLarge { .. } => self.note_refused(id, "too large"),
+            UploadOutcome::Failed(_) => self.ledger.mark(id, Mark::Failed),
+            UploadOutcome::Barred(text) => {
+                self.ledger.mark(id, Mark::Skipped);
+                self.barred.get_or_insert_with(|| (text.clone(), 0)).1 += 1;
+            }
+            UploadOutcome::Unread => self.local_failures += 1,
+        }
+    }
+}
+
+/// The word by which a relay's refusal of an event is counted.
+pub(in crate::machine) fn refusal_word(fate: &UploadOutcome) -> Option<&'static str> {
+    match fate {
+        UploadOutcome::Superseded => Some("duplicate"),
+        UploadOutcome::TooLarge { text, .. } => Some(text.as_deref().map_or("too-large", prefix)),
+        UploadOutcome::Refused(text)
+        | UploadOutcome::Failed(text)
+        | UploadOutcome::Barred(text) => Some(prefix(text)),
+        UploadOutcome::Accepted
+        | UploadOutcome::Duplicate
+        | UploadOutcome::Protected
+        | UploadOutcome::Unread => None,
+    }
+}
