@@ -11,8 +11,6 @@ mod limits;
 mod machine;
 mod mirror;
 mod net;
-#[doc(hidden)]
-pub mod program;
 mod settings;
 
 #[doc(hidden)]
@@ -32,3 +30,5 @@ pub use settings::{AuthAt, Budget, Direction, Inboxes, Mode, RestoreAnyway, Sett
 pub use zeolite_client::{
     AddressError, ConnectionError, Connector, Proxy, RelayAddress, RelayLimits, split_filter,
 };
+#[doc(hidden)]
+pub use zeolite_plugin as program;

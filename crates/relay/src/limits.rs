@@ -257,12 +257,6 @@ pub(crate) const PLUGIN_PERMIT_LOOK_PERIOD: Duration = Duration::from_millis(50)
 /// The reasons for refusals that are counted separately, for each mirror and for clients.
 pub(crate) const PLUGIN_REASONS_MAX: usize = 8;
 
-/// Bytes of one line of a policy program: an answer with its message has about 200.
-pub(crate) const PLUGIN_LINE_BYTES_MAX: u64 = 64 << 10;
-
-/// Answers of a policy program that wait for its thread, 100 kB. More wait in its pipe.
-pub(crate) const PLUGIN_ANSWERS_WAITING: usize = 1_024;
-
 /// Slices that wait for the admitter. [`INGEST_BYTES_MAX`] bounds their memory.
 pub(crate) const ADMITTER_INBOX_SLICES: usize = 256;
 

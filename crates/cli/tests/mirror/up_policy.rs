@@ -114,9 +114,7 @@ fn nothing_goes_up_while_the_program_fails_and_it_is_started_again() {
     ));
     relay.await_metric("zeolite_mirror_live{mirror=\"m\"}", 1);
     publish(&relay.url, &secrets(1));
-    eventually("the failure is logged", || {
-        relay.log().contains("policy program of a mirror failed")
-    });
+    eventually("the failure is logged", || relay.log().contains("the write policy plugin exited"));
     assert_eq!(upstream.asked("EVENT"), 0);
     fs::remove_file(dir.path("broken")).expect("it was made");
     let public = notes(95, BASE, 1);

@@ -7,25 +7,21 @@
 //! ```
 //!
 //! The machine takes the program's refusals for those of the upstream. Only an `accept` lets an event
-//! pass. [`PluginState`] decides when the program is started, and when it has failed.
-
-mod program;
+//! pass.
 
 use std::collections::{HashMap, VecDeque};
-use std::mem;
-use std::time::{Duration, UNIX_EPOCH};
+use std::thread::{self, JoinHandle};
+use std::time::UNIX_EPOCH;
+use std::{io, mem};
 
+use crossbeam_channel::{Receiver, Sender, unbounded};
 use serde::Deserialize;
-use tokio::time::Instant;
-use zeolite_policy::{
-    FailMode, PluginEffect, PluginFault, PluginState, Rules, Ruling, push_stored_question,
-};
+use tokio::sync::mpsc;
+use zeolite_plugin::{Decision, Runner, check_command};
+use zeolite_policy::{FailMode, Rules, Ruling, push_stored_question};
 use zeolite_proto::{EventId, FromRelay, Timestamp};
 
-use self::program::Program;
-use super::worker::until;
 use crate::machine::Input;
-use crate::program::{ProgramFile, SkippedLines};
 use crate::settings::Settings;
 
 /// Questions without an answer: enough to keep a program busy.
@@ -53,17 +49,13 @@ struct HeldEvent {
     message: String,
 }
 
+/// A token, an event's id and the line for the plugin. `None` ends the runner's thread.
+type Request = Option<(u64, EventId, Vec<u8>)>;
+
 pub(super) struct UpPolicy {
-    command: String,
-    state: PluginState,
-    start: Instant,
-    program: Option<Program>,
-    /// The program before it, which may still be ending.
-    terminated: Option<Program>,
-    file: Option<ProgramFile>,
-    skipped: SkippedLines,
-    /// Why events are decided without the program, from its fault until its next start or line.
-    failure: Option<&'static str>,
+    requests: Sender<Request>,
+    decisions: mpsc::UnboundedReceiver<Decision>,
+    thread: Option<JoinHandle<()>>,
     waiting: VecDeque<HeldEvent>,
     waiting_bytes: usize,
     /// The open questions by their tokens. `None` if the event's connection has ended.
@@ -75,7 +67,7 @@ pub(super) struct UpPolicy {
 impl UpPolicy {
     /// `None` if the settings name no program. The first event starts it.
     pub(super) fn new(settings: &Settings) -> Option<Self> {
-        let command = settings.up_plugin.clone()?;
+        let command = settings.up_plugin.as_deref()?;
         let rules = Rules {
             plugin_fail: FailMode::Closed,
             // The machine must hear of the failure before it blames the upstream for the silence.
@@ -83,15 +75,14 @@ impl UpPolicy {
             plugin_pending_max: ASKED_MAX,
             ..Rules::default()
         };
+        let runner = Runner::new(command, rules, |_| {});
+        let (requests, inbox) = unbounded();
+        let (decided, decisions) = mpsc::unbounded_channel();
+        let thread = thread::Builder::new().name("plugin".to_owned());
         Some(Self {
-            file: ProgramFile::of(&command),
-            command,
-            state: PluginState::new(rules),
-            start: Instant::now(),
-            program: None,
-            terminated: None,
-            skipped: SkippedLines::default(),
-            failure: None,
+            requests,
+            decisions,
+            thread: thread.spawn(move || serve(runner, &inbox, &decided)).ok(),
             waiting: VecDeque::new(),
             waiting_bytes: 0,
             asked: HashMap::new(),
@@ -107,8 +98,9 @@ impl UpPolicy {
         }
         match event_json(&message).and_then(event_id) {
             None => tracing::error!("an EVENT cannot be read, and is not sent"),
+            Some(id) if self.decisions.is_closed() => self.refuse(id, failed("is not running")),
             Some(id) if self.waiting_bytes >= WAITING_BYTES_MAX => {
-                self.refuse(id, failed("too many events wait for it"));
+                self.refuse(id, failed("has too many events waiting"));
             }
             Some(id) => {
                 self.waiting_bytes += message.len();
@@ -133,24 +125,15 @@ impl UpPolicy {
             if !self.verdicts.is_empty() {
                 return mem::take(&mut self.verdicts);
             }
-            let deadline = self.state.deadline().map(|at| self.start + at);
-            tokio::select! {
-                biased;
-                lines = next_lines(&mut self.program) => self.take_lines(&lines),
-                () = until(deadline) => {}
+            match self.decisions.recv().await {
+                Some(decision) => self.rule(&decision),
+                None => std::future::pending().await,
             }
-            self.state.tick(self.start.elapsed());
-            self.carry_out(&[]);
         }
     }
 
     fn ask_waiting(&mut self) {
-        let now = self.start.elapsed();
-        if !self.waiting.is_empty() && self.file.as_mut().is_some_and(ProgramFile::has_changed) {
-            tracing::info!(command = self.command, "the policy program has changed");
-            self.state.reload(now);
-        }
-        let wall = Timestamp(UNIX_EPOCH.elapsed().unwrap_or(Duration::ZERO).as_secs());
+        let wall = Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
         while self.asked.len() < ASKED_MAX
             && let Some(event) = self.waiting.pop_front()
         {
@@ -158,99 +141,21 @@ impl UpPolicy {
             let mut line = Vec::new();
             let json = event_json(&event.message).expect("it was read before");
             push_stored_question(&mut line, json, wall);
-            self.state.ask(now, self.next_token, event.id, line);
+            _ = self.requests.send(Some((self.next_token, event.id, line)));
             self.asked.insert(self.next_token, Some(event));
             self.next_token += 1;
         }
-        self.carry_out(&[]);
     }
 
-    /// No lines mean that the program has ended.
-    fn take_lines(&mut self, lines: &[Vec<u8>]) {
-        let now = self.start.elapsed();
-        if lines.is_empty() {
-            self.state.died(now);
-            if let Some(id) = self.state.take_fatal_event() {
-                tracing::warn!(command = self.command, %id, "the policy program ends at this event");
-            }
-        }
-        for line in lines {
-            if self.program.is_some() {
-                self.failure = None;
-            }
-            self.state.answered(now, line);
-            self.carry_out(line);
-        }
-    }
-
-    /// `answer` is the line that has caused the effects, if there is one.
-    fn carry_out(&mut self, answer: &[u8]) {
-        while let Some(effect) = self.state.poll() {
-            match effect {
-                PluginEffect::Start => self.start_program(),
-                PluginEffect::Write(lines) => {
-                    if let Some(program) = &self.program {
-                        program.write(lines);
-                    }
-                }
-                PluginEffect::Kill => self.terminate_program(),
-                PluginEffect::Ruled { token, ruling } => self.rule(token, &ruling, answer),
-                PluginEffect::Fault(fault) => self.note_fault(fault, answer),
-            }
-        }
-    }
-
-    fn terminate_program(&mut self) {
-        if let Some(mut program) = self.program.take() {
-            program.terminate();
-            self.terminated = Some(program);
-        }
-    }
-
-    fn start_program(&mut self) {
-        self.failure = None;
-        // This waits for it: two at once could overwrite each other's files.
-        self.terminated = None;
-        match Program::start(&self.command) {
-            Ok(program) => {
-                self.program = Some(program);
-                self.state.started(self.start.elapsed());
-            }
-            Err(error) => {
-                let what = "the policy program cannot be started";
-                tracing::error!(%error, command = self.command, "{what}");
-                self.state.died(self.start.elapsed());
-            }
-        }
-    }
-
-    fn note_fault(&mut self, fault: PluginFault, line: &[u8]) {
-        let why = match fault {
-            PluginFault::Late => "it gave no answer in time",
-            PluginFault::Died => "it has ended",
-            PluginFault::Garbage => {
-                self.skipped.log(line);
-                // If the line has an unknown action, its event is refused.
-                self.failure = Some("it wrote a line that is no answer");
-                return;
-            }
-            // A question that lacks its answer for this reason will be late.
-            PluginFault::Unasked => return,
-        };
-        let what = "the policy program of a mirror failed";
-        tracing::warn!(command = self.command, why, "{what}");
-        self.failure = Some(why);
-    }
-
-    fn rule(&mut self, token: u64, ruling: &Ruling, answer: &[u8]) {
-        let Some(HeldEvent { id, message }) = self.asked.remove(&token).flatten() else { return };
-        match (ruling, self.failure) {
+    fn rule(&mut self, Decision { token, ruling, response, failure, .. }: &Decision) {
+        let Some(HeldEvent { id, message }) = self.asked.remove(token).flatten() else { return };
+        match (ruling, failure) {
             (Ruling::Accept, _) => self.verdicts.push(Verdict::Pass(message)),
             (_, Some(why)) => self.refuse(id, failed(why)),
-            (Ruling::Reject(reason), None) if answer.is_empty() => {
+            (Ruling::Reject(reason), None) if response.is_empty() => {
                 self.refuse(id, format!("policy: {}", reason.text));
             }
-            (_, None) => self.refuse(id, format!("policy: {}", program_message(answer))),
+            (_, None) => self.refuse(id, format!("policy: {}", program_message(response))),
         }
     }
 
@@ -260,15 +165,38 @@ impl UpPolicy {
     }
 }
 
-async fn next_lines(program: &mut Option<Program>) -> Vec<Vec<u8>> {
-    match program {
-        Some(program) => program.next_lines().await,
-        None => std::future::pending().await,
+impl Drop for UpPolicy {
+    /// Blocks for up to a second if the plugin ignores SIGTERM.
+    fn drop(&mut self) {
+        _ = self.requests.send(None);
+        _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn serve(mut runner: Runner, inbox: &Receiver<Request>, decided: &mpsc::UnboundedSender<Decision>) {
+    let mut request = Some(inbox.recv());
+    loop {
+        match request {
+            Some(Ok(Some((token, id, line)))) => runner.ask(token, id, line),
+            Some(_) => return runner.stop(),
+            None => {}
+        }
+        request = runner.wait(inbox);
+        runner.take_decisions().into_iter().for_each(|decision| _ = decided.send(decision));
+    }
+}
+
+impl Settings {
+    /// Fails if the program that `up_plugin` names cannot be started. The program is not run, so a
+    /// command that begins with syntax of the shell always passes.
+    pub fn check_up_plugin(&self) -> io::Result<()> {
+        let checked = self.up_plugin.as_deref().map_or(Ok(()), check_command);
+        checked.map_err(|why| io::Error::other(format!("up_plugin cannot be started: {why}")))
     }
 }
 
 fn failed(why: &str) -> String {
-    format!("error: the policy program failed: {why}")
+    format!("error: the write policy plugin {why}")
 }
 
 fn event_json(message: &str) -> Option<&str> {
@@ -339,7 +267,11 @@ mod tests {
                 120,
                 "policy: refused without a reason".into(),
             ),
-            (answering(r#""action":"maybe""#), 120, failed("it wrote a line that is no answer")),
+            (
+                answering(r#""action":"maybe""#),
+                120,
+                failed("wrote a line that is not a valid response"),
+            ),
             (format!("echo loaded; {}", answering(r#""action":"accept""#)), 120, message(1)),
             (format!("echo loaded; {}", rejecting(r#""msg":"no""#)), 120, "policy: no".into()),
             (
@@ -348,8 +280,8 @@ mod tests {
                 120,
                 "policy: the policy program ends at this event".into(),
             ),
-            ("exit 0".into(), 120, failed("it has ended")),
-            ("cat >/dev/null; true".into(), 1, failed("it gave no answer in time")),
+            ("exit 0".into(), 120, failed("exited")),
+            ("cat >/dev/null; true".into(), 1, failed("did not respond in time")),
         ] {
             let mut policy = policy(&command, timeout_s);
             assert_eq!(policy.intercept(message(1)), None);

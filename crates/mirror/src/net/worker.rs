@@ -283,7 +283,7 @@ async fn next_selection(visit: &mut Option<Visit>) {
     std::future::pending().await
 }
 
-pub(super) async fn until(deadline: Option<Instant>) {
+async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,

@@ -10,10 +10,8 @@
 //! waits for the earlier ones of its own sender, and for the few questions that the program has already.
 //! `recall` empties the lanes when the relay stops or reloads.
 
-mod child;
 mod lanes;
 mod of_mirror;
-mod program;
 mod recall;
 mod refusals;
 
@@ -25,14 +23,13 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use crossbeam_channel::{Receiver, Sender};
 use rustc_hash::FxBuildHasher;
-use zeolite_mirror::program::try_command;
-use zeolite_policy::{FailMode, Rules, push_question};
+use zeolite_plugin::{Decision, Runner, try_command};
+use zeolite_policy::{FailMode, PluginFault, Rules, push_question};
 use zeolite_proto::{Kind, Outcome};
 use zeolite_store::Store;
 
 use self::lanes::{Lanes, Ticket};
 pub(crate) use self::of_mirror::MirrorProgram;
-use self::program::Program;
 pub(crate) use self::recall::{RECALLED, Recall, RecallCause};
 pub use self::refusals::PolicyRefusal;
 pub(crate) use self::refusals::PolicyRefusals;
@@ -71,7 +68,7 @@ pub(crate) struct PluginContext {
 }
 
 pub(crate) struct PluginThread {
-    program: Program,
+    program: Runner,
     fail_mode: FailMode,
     context: PluginContext,
     verified: Slices,
@@ -97,11 +94,18 @@ struct Question {
 
 impl PluginThread {
     pub(crate) fn new(command: &str, rules: Rules, context: PluginContext) -> Self {
+        let metrics = Arc::clone(&context.metrics);
+        let count_fault = move |fault| match fault {
+            PluginFault::Late => metrics.policy_faults.late.increment(1),
+            PluginFault::Died => metrics.policy_faults.died.increment(1),
+            PluginFault::Unasked => metrics.policy_faults.unasked.increment(1),
+            PluginFault::Garbage => metrics.policy_faults.garbage.increment(1),
+        };
         Self {
             fail_mode: rules.plugin_fail,
             verified: Slices::default(),
             lanes: Lanes::new(rules.plugin_pending_max),
-            program: Program::new(command, rules, Some(Arc::clone(&context.metrics))),
+            program: Runner::new(command, rules, count_fault),
             questions: HashMap::default(),
             next_token: 0,
             next_slice: 0,
@@ -204,7 +208,7 @@ impl PluginThread {
     }
 
     fn apply_rulings(&mut self) {
-        for (token, ruling) in self.program.take_rulings() {
+        for Decision { token, ruling, .. } in self.program.take_decisions() {
             let Some(Question { ticket, since }) = self.questions.remove(&token) else { continue };
             let time = since.elapsed();
             self.context.metrics.policy_seconds.record(time.as_secs_f64());

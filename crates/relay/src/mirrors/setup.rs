@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use tokio::sync::watch;
-use zeolite_mirror::program::try_command;
 use zeolite_mirror::{Connector, LoginSigner, Mirror, Progress, Settings, Target};
+use zeolite_plugin::try_command;
 use zeolite_proto::PubKey;
 
 use super::MirrorStatus;

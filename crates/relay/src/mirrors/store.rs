@@ -11,10 +11,10 @@ use bip340_batch::Verifier;
 use futures_util::future::Either;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
-use zeolite_mirror::program::revision;
 use zeolite_mirror::{
     LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
 };
+use zeolite_plugin::revision;
 use zeolite_policy::Policy;
 use zeolite_proto::{Event, EventId, Filter, Outcome, Prefix, Reason, Timestamp};
 use zeolite_session::Publisher;

@@ -31,7 +31,7 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
-use zeolite_mirror::program::close_descriptors_on_exec;
+use zeolite_plugin::close_descriptors_on_exec;
 
 use super::channel::Channel;
 use super::setup::{Setup, check_files_beside_store, check_store_format};

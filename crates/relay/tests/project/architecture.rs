@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// For each crate, the crates of ours that it may use outside its tests.
-const MAY_USE: [(&str, &[&str]); 20] = [
+const MAY_USE: [(&str, &[&str]); 21] = [
     ("cpu", &[]),
     ("proto", &["zeolite-cpu", "zeolite-filter-index"]),
     ("bip340-batch", &["zeolite-cpu"]),
@@ -15,6 +15,7 @@ const MAY_USE: [(&str, &[&str]); 20] = [
     ("store", &["zeolite-proto", "zeolite-reconcile"]),
     ("settings", &["zeolite-proto"]),
     ("policy", &["zeolite-proto", "zeolite-settings"]),
+    ("plugin", &["zeolite-policy", "zeolite-proto", "zeolite-settings"]),
     ("session", &["zeolite-proto", "zeolite-settings"]),
     ("cluster", &["zeolite-proto", "zeolite-settings"]),
     ("websocket", &["zeolite-cpu"]),
@@ -24,6 +25,7 @@ const MAY_USE: [(&str, &[&str]); 20] = [
         "mirror",
         &[
             "zeolite-client",
+            "zeolite-plugin",
             "zeolite-policy",
             "zeolite-proto",
             "zeolite-reconcile",
@@ -44,6 +46,7 @@ const MAY_USE: [(&str, &[&str]); 20] = [
             "zeolite-session",
             "zeolite-settings",
             "zeolite-mirror",
+            "zeolite-plugin",
             "zeolite-cluster",
             "zeolite-websocket",
         ],
@@ -101,12 +104,8 @@ const RELAY_MODULES: [&str; 19] = [
 ];
 
 /// The files of `relay` that may start a thread or a runtime. The first explains the others.
-const THREAD_STARTERS: [&str; 4] = [
-    "server/supervisor.rs",
-    "service/handover.rs",
-    "ingest/plugin/child.rs",
-    "ingest/plugin/of_mirror.rs",
-];
+const THREAD_STARTERS: [&str; 3] =
+    ["server/supervisor.rs", "service/handover.rs", "ingest/plugin/of_mirror.rs"];
 
 fn crates_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

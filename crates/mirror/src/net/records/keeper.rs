@@ -10,6 +10,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use parking_lot::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
+use zeolite_plugin::revision;
 use zeolite_proto::Filter;
 
 use super::{
@@ -17,7 +18,6 @@ use super::{
     replace_file,
 };
 use crate::machine::{Machine, Span};
-use crate::program::revision;
 use crate::settings::Settings;
 
 /// How fast a record is rewritten at most. One of 100 kB is saved every second.

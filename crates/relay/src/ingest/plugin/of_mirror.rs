@@ -7,11 +7,11 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender, never, unbounded};
 use tokio::sync::oneshot;
 use zeolite_mirror::Settings;
+use zeolite_plugin::{Decision, Runner};
 use zeolite_policy::{Rules, push_stream_question};
 use zeolite_proto::{Event, Outcome};
 
 use super::PolicyRefusals;
-use super::program::Program;
 use crate::system::clock;
 
 pub(crate) struct MirrorProgram {
@@ -35,13 +35,13 @@ impl MirrorProgram {
     /// The first event starts the process.
     pub(crate) fn of(mirror: &Settings, refusals: Arc<PolicyRefusals>) -> Option<Self> {
         let rules = Rules { plugin_answer_ms_max: mirror.timeout_s * 1000 / 2, ..Rules::default() };
-        let program = Program::new(Self::command(mirror)?, rules, None);
+        let program = Runner::new(Self::command(mirror)?, rules, |_| {});
         let asker = Asker { program, mirror: mirror.name.clone(), refusals };
         let (requests, inbox) = unbounded();
         let thread =
             thread::Builder::new().name("plugin".to_owned()).spawn(move || asker.run(&inbox));
         if let Err(error) = &thread {
-            tracing::error!(%error, mirror = mirror.name, "the policy cannot be started");
+            tracing::error!(%error, mirror = mirror.name, "the write policy plugin cannot be started");
         }
         Some(Self { requests, thread: thread.ok() })
     }
@@ -69,7 +69,7 @@ impl Drop for MirrorProgram {
 }
 
 struct Asker {
-    program: Program,
+    program: Runner,
     mirror: String,
     refusals: Arc<PolicyRefusals>,
 }
@@ -87,7 +87,7 @@ impl Asker {
                 }
                 Some(_) => return self.program.stop(),
                 // They belong to a request that was given up.
-                None => _ = self.program.take_rulings(),
+                None => _ = self.program.take_decisions(),
             }
             message = self.program.wait(inbox);
         }
@@ -107,7 +107,7 @@ impl Asker {
         let mut open = events.len();
         while open > 0 && !reply.is_closed() {
             self.program.wait(&never::<()>());
-            for (token, ruling) in self.program.take_rulings() {
+            for Decision { token, ruling, .. } in self.program.take_decisions() {
                 let Some(at) = token.checked_sub(first_token).map(|at| at as usize) else {
                     continue;
                 };

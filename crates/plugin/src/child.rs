@@ -5,9 +5,11 @@ use std::process::{ChildStdin, ChildStdout};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
-use zeolite_mirror::program::Process;
 
-use crate::limits::PLUGIN_LINE_BYTES_MAX;
+use crate::Process;
+
+/// A response with its message has about 200 bytes.
+const LINE_BYTES_MAX: u64 = 64 << 10;
 
 /// From a child, with its generation: a dead child may still have written something.
 pub(super) enum FromChild {
@@ -68,7 +70,7 @@ fn read(stdout: ChildStdout, generation: u64, to_thread: &Sender<FromChild>) {
     let mut stdout = BufReader::new(stdout);
     loop {
         let mut line = Vec::new();
-        let limited = (&mut stdout).take(PLUGIN_LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        let limited = (&mut stdout).take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
         if !matches!(limited, Ok(1..)) {
             break;
         }

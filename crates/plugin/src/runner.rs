@@ -1,22 +1,33 @@
-//! Runs a policy program. `policy::plugin` has the rules and the protocol; here are the process and the
-//! clock. The process ends with the thread that has started it.
+//! Carries out the effects of a `PluginState` with a real process and clock, on the caller's thread.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvError, Sender, bounded};
-use zeolite_mirror::program::{Process, ProgramFile, SkippedLines};
 use zeolite_policy::{PluginEffect, PluginFault, PluginState, Rules, Ruling};
 use zeolite_proto::EventId;
 
-use super::child::{Child, FromChild};
-use crate::limits::PLUGIN_ANSWERS_WAITING;
-use crate::metrics::Metrics;
+use crate::child::{Child, FromChild};
+use crate::{Process, ProgramFile, SkippedLines};
+
+/// Responses that wait for the runner, about 100 kB. More wait in the pipe.
+const ANSWERS_WAITING: usize = 1_024;
 
 /// How often an idle thread checks whether the program must be started again.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-pub(super) struct Program {
+/// The result of one request.
+#[non_exhaustive]
+pub struct Decision {
+    pub token: u64,
+    pub ruling: Ruling,
+    /// The plugin's response, if it has rejected the event.
+    pub response: Vec<u8>,
+    /// Why the event was decided without the plugin.
+    pub failure: Option<&'static str>,
+}
+
+/// One plugin, across the restarts of its process.
+pub struct Runner {
     /// For the shell.
     command: String,
     pending_max: usize,
@@ -29,14 +40,18 @@ pub(super) struct Program {
     skipped: SkippedLines,
     start: Instant,
     from_child: (Sender<FromChild>, Receiver<FromChild>),
-    /// With their tokens.
-    rulings: Vec<(u64, Ruling)>,
-    /// `None` for a mirror's own program, whose faults do not affect clients.
-    metrics: Option<Arc<Metrics>>,
+    decisions: Vec<Decision>,
+    /// The latest fault, until the plugin starts or responds again.
+    failure: Option<&'static str>,
+    on_fault: Box<dyn Fn(PluginFault) + Send>,
 }
 
-impl Program {
-    pub(super) fn new(command: &str, rules: Rules, metrics: Option<Arc<Metrics>>) -> Self {
+impl Runner {
+    pub fn new(
+        command: &str,
+        rules: Rules,
+        on_fault: impl Fn(PluginFault) + Send + 'static,
+    ) -> Self {
         Self {
             command: command.to_owned(),
             pending_max: rules.plugin_pending_max,
@@ -47,19 +62,20 @@ impl Program {
             file: ProgramFile::of(command),
             skipped: SkippedLines::default(),
             start: Instant::now(),
-            from_child: bounded(PLUGIN_ANSWERS_WAITING),
-            rulings: Vec::new(),
-            metrics,
+            from_child: bounded(ANSWERS_WAITING),
+            decisions: Vec::new(),
+            failure: None,
+            on_fault: Box::new(on_fault),
         }
     }
 
     /// The question is written by the next [`Self::wait`].
-    pub(super) fn ask(&mut self, token: u64, id: EventId, line: Vec<u8>) {
+    pub fn ask(&mut self, token: u64, id: EventId, line: Vec<u8>) {
         self.state.ask(self.start.elapsed(), token, id, line);
     }
 
     /// Serves the program until there is a ruling or a message of `inbox`, or for a short time.
-    pub(super) fn wait<T>(&mut self, inbox: &Receiver<T>) -> Option<Result<T, RecvError>> {
+    pub fn wait<T>(&mut self, inbox: &Receiver<T>) -> Option<Result<T, RecvError>> {
         self.state.start_if_due(self.start.elapsed());
         self.carry_out(&[]);
         let answers = self.from_child.1.clone();
@@ -75,7 +91,7 @@ impl Program {
         }
         // Answers that waited for this thread are not late. A program may write without end.
         let now = self.start.elapsed();
-        for answer in answers.try_iter().take(PLUGIN_ANSWERS_WAITING) {
+        for answer in answers.try_iter().take(ANSWERS_WAITING) {
             self.receive(&answer);
         }
         self.state.tick(now);
@@ -84,27 +100,27 @@ impl Program {
         message
     }
 
-    pub(super) fn take_rulings(&mut self) -> Vec<(u64, Ruling)> {
-        std::mem::take(&mut self.rulings)
+    pub fn take_decisions(&mut self) -> Vec<Decision> {
+        std::mem::take(&mut self.decisions)
     }
 
-    pub(super) fn is_paused(&self) -> bool {
+    pub fn is_paused(&self) -> bool {
         self.state.is_paused(self.start.elapsed())
     }
 
-    pub(super) fn is_failing(&self) -> bool {
+    pub fn is_failing(&self) -> bool {
         self.state.is_failing()
     }
 
     /// Ends the process. Open and later questions are decided without it.
-    pub(super) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         self.file = None;
         self.state.stop();
         self.carry_out(&[]);
     }
 
     fn time_left(&self) -> Duration {
-        if !self.rulings.is_empty() {
+        if !self.decisions.is_empty() {
             return Duration::ZERO;
         }
         let deadline = self.state.deadline().unwrap_or(Duration::MAX);
@@ -116,6 +132,7 @@ impl Program {
         let generation = self.generation;
         match answer {
             FromChild::Line(from, line) if *from == generation => {
+                self.failure.take_if(|_| self.child.is_some());
                 self.state.answered(now, line);
                 self.carry_out(line);
             }
@@ -142,18 +159,28 @@ impl Program {
                         self.terminated = Some(child.terminate());
                     }
                 }
-                PluginEffect::Ruled { token, ruling } => self.rulings.push((token, ruling)),
-                PluginEffect::Fault(fault) => self.log(fault, line),
+                PluginEffect::Ruled { token, ruling } => {
+                    let response =
+                        if ruling == Ruling::Accept { Vec::new() } else { line.to_vec() };
+                    self.decisions.push(Decision {
+                        token,
+                        ruling,
+                        response,
+                        failure: self.failure,
+                    });
+                }
+                PluginEffect::Fault(fault) => self.note_fault(fault, line),
             }
         }
         if let Some(id) = self.state.take_fatal_event() {
-            tracing::warn!(command = self.command, %id, "the policy program ends at this event");
+            tracing::warn!(command = self.command, %id, "the write policy plugin exits on this event");
         }
     }
 
     fn start_child(&mut self) {
         // This waits for it: two at once could overwrite each other's files.
         self.terminated = None;
+        self.failure = None;
         self.generation += 1;
         let to_thread = self.from_child.0.clone();
         match Child::start(&self.command, self.generation, self.pending_max, to_thread) {
@@ -162,33 +189,34 @@ impl Program {
                 self.state.started(self.start.elapsed());
             }
             Err(error) => {
-                tracing::error!(%error, command = self.command, "the policy cannot be started");
+                tracing::error!(%error, command = self.command, "the write policy plugin cannot be started");
                 self.state.died(self.start.elapsed());
             }
         }
     }
 
-    fn log(&mut self, fault: PluginFault, line: &[u8]) {
-        if let Some(faults) = self.metrics.as_ref().map(|metrics| &metrics.policy_faults) {
-            match fault {
-                PluginFault::Late => faults.late.increment(1),
-                PluginFault::Died => faults.died.increment(1),
-                PluginFault::Unasked => faults.unasked.increment(1),
-                PluginFault::Garbage => faults.garbage.increment(1),
-            }
-        }
-        let what = match fault {
-            PluginFault::Late => "gave no answer in time",
-            PluginFault::Died => "ended and is restarted",
-            PluginFault::Unasked => "answered what it was not asked",
-            PluginFault::Garbage => return self.skipped.log(line),
+    fn note_fault(&mut self, fault: PluginFault, line: &[u8]) {
+        (self.on_fault)(fault);
+        let why = match fault {
+            PluginFault::Late => "did not respond in time",
+            PluginFault::Died => "exited",
+            PluginFault::Unasked => "responded about an event that it was not sent",
+            PluginFault::Garbage => "wrote a line that is not a valid response",
         };
-        tracing::warn!(command = self.command, "the policy {what}");
+        self.failure = Some(why);
+        if fault == PluginFault::Garbage {
+            self.skipped.log(line);
+        } else {
+            tracing::warn!(command = self.command, "the write policy plugin {why}");
+        }
     }
 
     fn reload_if_changed(&mut self) {
         if self.file.as_mut().is_some_and(ProgramFile::has_changed) {
-            tracing::info!(command = self.command, "the policy has changed and is restarted");
+            tracing::info!(
+                command = self.command,
+                "the write policy plugin has changed; restarting it"
+            );
             self.state.reload(self.start.elapsed());
         }
     }

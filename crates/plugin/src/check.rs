@@ -49,7 +49,7 @@ pub fn try_command(command: &str) -> Result<(), String> {
     };
     let errors = pipes.stderr.map(last_lines).unwrap_or_default();
     if SECOND_INSTANCE.iter().any(|words| errors.to_lowercase().contains(words)) {
-        tracing::warn!(?errors, "the policy program cannot be tried beside another instance");
+        tracing::warn!(?errors, "cannot test the write policy plugin while another instance runs");
         return Ok(());
     }
     Err(format!(

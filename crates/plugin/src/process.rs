@@ -109,7 +109,7 @@ impl Drop for Process {
 /// Waits for the whole group: the shell ends at once, while the program may still save its state.
 fn end(group: Pid) {
     if !await_end(group) {
-        let what = "the policy program has not ended after SIGTERM, and is killed";
+        let what = "killing the write policy plugin, which did not exit after SIGTERM";
         tracing::warn!(after = ?GRACE, "{what}");
         let _may_have_ended = kill_process_group(group, Signal::KILL);
         await_end(group);

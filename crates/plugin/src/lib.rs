@@ -1,11 +1,17 @@
-//! What the relay's `policy.plugin` and a mirror's `up_plugin` share: the process of a policy program,
-//! the checks before it is used, and its file. It is public for `zeolite-relay` only.
+//! Runs the write policy plugins that `policy.plugin`, `down_plugin` and `up_plugin` name. The protocol and the
+//! rules for restarts are in `zeolite_policy`, without IO. The items here are only for the relay and the mirror.
+
+#![doc(hidden)]
+#![forbid(unsafe_code)]
 
 mod check;
+mod child;
 mod process;
+mod runner;
 
 pub use check::{check_command, try_command};
 pub use process::{Process, close_descriptors_on_exec};
+pub use runner::{Decision, Runner};
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
@@ -72,7 +78,7 @@ impl SkippedLines {
         if self.logged < LOGGED_LINES_MAX {
             self.logged += 1;
             let line = String::from_utf8_lossy(&line[..line.len().min(LOGGED_BYTES_MAX)]);
-            let what = "the policy program wrote a line that is no answer";
+            let what = "the write policy plugin wrote a line that is not a valid response";
             tracing::warn!(line = ?line.trim_end(), "{what}");
         }
     }
