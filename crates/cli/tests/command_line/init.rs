@@ -200,6 +200,7 @@ fn terminal_is_asked_again_after_a_wrong_answer() {
         &format!("secret\nPrivate\nclub.example\n{NSEC}\n{NPUB}\nThe \"Plot\"\n"),
     );
     assert_eq!((ran.code, ran.stderr.matches("Invalid answer").count()), (0, 2), "{ran:?}");
+    assert!(ran.stderr.starts_with("  public "), "the choices are not aligned: {ran:?}");
     assert!(!ran.stderr.contains(&NSEC[5..20]), "{ran:?}");
     assert_eq!(settings(&dir, "relay.toml")["relay"]["name"].as_str(), Some("The \"Plot\""));
 }

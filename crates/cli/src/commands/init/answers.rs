@@ -14,11 +14,12 @@ use super::site::Site;
 use crate::args::{InitArgs, RelayPurpose};
 use crate::commands::terminal;
 
-const PURPOSES: &str = "\
-  public    anyone can read and write
-  private   only invited members can read and write
-  personal  backs up your events and your follows' events; only you can write
-What type of relay do you want?";
+const PURPOSES: &str = concat!(
+    "  public    anyone can read and write\n",
+    "  private   only invited members can read and write\n",
+    "  personal  backs up your events and your follows' events; only you can write\n",
+    "What type of relay do you want?",
+);
 
 /// Enough of an npub to recognise it, and too little to give away a secret key.
 const NPUB_CHARS_SHOWN: usize = 12;
