@@ -23,15 +23,15 @@ use crate::error::Error;
 pub struct SyncHandle {
     url: RelayAddress,
     progress: Vec<watch::Receiver<Progress>>,
-    /// Eviction spares their rows for as long as this lives.
+    /// Eviction spares the newest matches of these filters while the handle exists.
     _filters: Arc<[Filter]>,
     _stop: DropGuard,
     _db: Db,
 }
 
 impl SyncHandle {
-    /// For each filter: the phase, counts, the latest trouble, such as a failed connection, and what
-    /// the relay has not let be copied.
+    /// For each filter: the phase, the counts, the latest error, such as a failed connection, and
+    /// what could not be copied.
     pub fn progress(&self) -> Vec<Progress> {
         self.progress.iter().map(|progress| progress.borrow().clone()).collect()
     }
@@ -48,8 +48,9 @@ impl SyncHandle {
     /// Waits until the relay's stored events are here, for each filter. While the relay is unreachable
     /// the sync keeps trying, so give this a timeout.
     ///
-    /// Fails if the relay rejects a filter or does not let it be read to the end, and if the sync has ended for
-    /// good. [`Self::progress`] tells the lesser gaps, such as single kinds that the relay refuses.
+    /// Fails if the relay rejects a whole filter or does not serve all of its matches, or if the
+    /// sync has ended permanently. [`Self::progress`] reports smaller gaps, such as individual
+    /// kinds that the relay refuses to serve.
     pub async fn wait_until_live(&self) -> Result<(), Error> {
         for mut progress in self.progress.clone() {
             let live = progress.wait_for(|now| now.phase == Phase::Live).await;
@@ -68,7 +69,7 @@ fn has(progress: &Progress, cause: Cause) -> bool {
     progress.findings.iter().any(|finding| finding.cause == cause)
 }
 
-/// A sync never logs in, so kinds that need a login count like other refused kinds.
+/// A sync never authenticates, so kinds that require authentication count as refused kinds.
 fn failure(progress: &Progress) -> Option<&Finding> {
     let is_of_kinds = |it: &Finding| it.cause == Cause::Login && has(progress, Cause::RefusedKinds);
     progress.findings.iter().find(|finding| finding.is_failure && !is_of_kinds(finding))
@@ -81,19 +82,28 @@ impl fmt::Debug for SyncHandle {
 }
 
 impl Db {
-    /// Downloads the missing events that match, by NIP-77 or page by page, and then follows new ones.
-    /// It verifies signatures, reconnects by itself and uploads nothing.
+    /// Downloads the matching events that the database lacks, with NIP-77 or pagination, and then
+    /// follows new ones. It verifies signatures, reconnects automatically and uploads nothing.
     ///
-    /// All syncs of a database with one URL share a connection, as far as the relay's number of
-    /// subscriptions allows: nine filters at a relay that allows 20. An event that several relays offer by
-    /// NIP-77 is downloaded from one.
+    /// A database's syncs with the same URL share a connection, as far as the relay's subscription
+    /// limit allows: nine filters at a relay that allows 20. An event that several relays offer
+    /// through NIP-77 is downloaded only once.
     ///
-    /// A filter with a `limit` gets the relay's newest matches up to it, and older ones only when deletions
-    /// leave too few. Its sync ends if the relay refuses every part of it for good. A filter with `authors` also
-    /// gets their deletions and requests to vanish.
+    /// - A filter without a `limit` downloads the relay's entire matching history. With a `limit`,
+    ///   the sync paginates until it has that many events, and fetches older ones when deletions
+    ///   leave too few.
+    /// - If the relay refuses to serve some kinds, the sync still fetches the others. If it rejects
+    ///   a whole filter, for example with `blocked:` or `restricted:`, `wait_until_live` fails with
+    ///   the reason and `is_live` is false. A sync with a `limit` then ends.
+    /// - At a relay that ignores `limit` and has 100 or more matches, a backdated event can take up
+    ///   to an hour to arrive, or longer if the relay lacks NIP-77, because the live subscription
+    ///   has to use `since` instead. `trouble` in its progress says so.
+    /// - A filter with `authors` also fetches those authors' deletions and requests to vanish. With
+    ///   any other filter, sync kind 5 as well, or deleted events will stay in the database.
     ///
-    /// [`Options::bytes_max`](crate::Options::bytes_max) does not evict the newest matches of a running sync: those
-    /// within its `limit`, or else 1,000. All syncs together may fill half of the bound with them.
+    /// [`Options::bytes_max`](crate::Options::bytes_max) does not evict the newest matches of a
+    /// running sync: as many as its `limit`, or else 1,000. Together these may take half of
+    /// `bytes_max`. If a filter needs more than its share, `trouble` in its progress says so.
     pub fn sync(&self, url: &str, filters: impl AsRef<[Filter]>) -> Result<SyncHandle, Error> {
         let failed = |why: &dyn Display| Error::Sync { url: url.into(), reason: why.to_string() };
         let url = RelayAddress::parse(url).map_err(|error| failed(&error))?;

@@ -6,8 +6,14 @@
 //!                                 ^ refill: a query, if a removal leaves a gap
 //! ```
 //!
-//! A removed event matches the filters of every feed that holds it. So removals find their feeds
-//! like new events do, and no table records which feed holds which event.
+//! In an application's database, one writer thread modifies the store, and passes the added and
+//! removed events to [`Feeds`]. A removed event necessarily matches the filters of every feed that
+//! contains it, so [`Subscribers`] uses the same lookup in both cases, and nothing has to record
+//! which feed holds which event. A feed that loses a row is refilled with a query. The database
+//! then wakes the readers, each of which computes its own [`Diff`].
+//!
+//! The relay doesn't use this crate. Its subscriptions hold no rows and aren't told about removals,
+//! so the two have only the filter index in common.
 
 #![forbid(unsafe_code)]
 

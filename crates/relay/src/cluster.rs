@@ -1,5 +1,38 @@
-//! This relay as a node of a cluster. `zeolite_cluster` decides; this module connects it to the
-//! store, the decisions of administrators and the other nodes.
+//! This relay as a cluster node. `zeolite_cluster` makes the decisions, and this module connects it
+//! to the store, to moderation and to the other nodes.
+//!
+//! ```text
+//!  admitter --> committer ----------------------------+--> OK, when both are done
+//!     |                                               |
+//!     +--> replicator --> JetStream --acknowledgement-+
+//!                             +--> follower --> ingest queue, on every node
+//! ```
+//!
+//! Each node has its own store and its own `Seq` numbers. The stream transports events but doesn't
+//! need to order them, because admission gives the same result in any order. None of this code runs
+//! without `[cluster]`.
+//!
+//! 1. **Publish** (`ingest/replicate.rs`, and the replicator in `zeolite_cluster`). The admitter
+//!    queues every event that didn't come from another node, along with its admission time. An `OK`
+//!    waits for its own event to be replicated rather than for a `Seq`. A duplicate is therefore
+//!    published again, and a failed commit needs no special handling.
+//! 2. **Follow** (the follower in `zeolite_cluster`). Each node reads both the subject and its
+//!    durable consumer, and drops whichever copy arrives second. The store evaluates the event as
+//!    of its original admission time. A header on each message says who may read it, and a node
+//!    with looser read restrictions stops at that message (`cluster/readers.rs`).
+//! 3. **Repair** (`cluster/peer.rs`). A node pulls from a peer with NIP-77 when that peer has
+//!    restarted or failed to publish, when the stream has a gap, and every `audit_s` seconds.
+//!    Without a stream, it runs a live mirror instead.
+//! 4. **Share moderation decisions** (`policy/decisions.rs`, `cluster/requests.rs`). Each admin
+//!    request is sent, with its timestamp, to the other nodes and to the NATS key-value bucket.
+//!    Nodes compare a hash of their decisions every second, and merge them if the hashes differ.
+//! 5. **Share tombstones** (`data_dir/tombstones.rs`, `cluster/replica.rs`). Each node logs the
+//!    tombstones that can't be derived from a stored event, and pulls the other nodes' logs along
+//!    with their status. After rejecting an event from a peer, a node compares again, and reports
+//!    the difference if it persists.
+//! 6. **Share removals** (`data_dir/removals.rs`, `cluster/removals.rs`). Each node logs the ids
+//!    that operators remove, and the ids that are later republished; the most recent entry wins.
+//!    The admitter rejects other nodes' copies of removed events.
 
 mod history;
 mod peer;
@@ -50,33 +83,34 @@ use crate::system::{clock, random_bytes};
 use crate::upkeep::removal::Remover;
 use crate::upkeep::retention::FloodCheck;
 
-/// Takes the decisions of other nodes. Administration implements it, since that uses the cluster.
+/// Receives other nodes' moderation decisions. It is a trait because `admin` depends on this
+/// module.
 pub(crate) trait DecisionSink: Send + Sync {
-    /// Saves the decisions that are new, and acts on them. Blocks for the disk.
+    /// Saves and enforces any new decisions. Blocks on the disk.
     fn merge(&self, decisions: &[Decision]) -> std::io::Result<()>;
 }
 
 pub(crate) struct Node {
-    /// For the mirrors of other nodes, which run in tasks of their own.
+    /// A handle for the tasks that mirror the other nodes.
     this: Weak<Self>,
-    /// As in `cluster.nodes`.
+    /// This node's entry in `cluster.nodes`.
     pub(crate) url: String,
-    /// The key with which nodes stream in (NIP-42).
+    /// The key with which nodes authenticate to each other (NIP-42).
     pub(crate) pubkey: PubKey,
     key: ClusterKey,
     relay_key: Arc<RelayKey>,
     peers: Vec<PeerNode>,
     readers: Readers,
-    /// `auth.make_public`: it may copy events that other nodes keep private.
+    /// With `auth.make_public`, this node may copy events that other nodes keep private.
     makes_public: bool,
     /// The next message of the stream has events that this node would expose.
     is_stream_withheld: AtomicBool,
     state: watch::Sender<NodeState>,
     share: Share,
     stream: Option<Arc<StreamWorker<AnswerTicket>>>,
-    /// Takes the events of the stream.
+    /// Stores the events that arrive from the stream.
     follower: MirroredStore,
-    /// A hash of the decisions, with the state that it is of.
+    /// A cached hash of the decisions, with the state that it was computed from.
     digest: Mutex<(Arc<Moderation>, String)>,
     tombstones: Arc<TombstoneLog>,
     removals: Arc<RemovalLog>,
@@ -157,7 +191,8 @@ impl Node {
         });
         let (running, serving) = (Arc::clone(&node), core.serving.clone());
         let audit_every = Duration::from_secs(settings.audit_s);
-        // Not `core.spawn`: it publishes until the last event is answered.
+        // `core.spawn` would stop the task too early: it must publish until the last event is
+        // answered.
         core.runtime().spawn(async move {
             serving.cancelled().await;
             running.run(audit_every).await;
@@ -217,7 +252,8 @@ impl Node {
         self.own_fault(state).or(cut_off)
     }
 
-    /// The last node that runs must still sign the lists of members and roles.
+    /// Ignores being cut off, because the last running node must still sign the member and role
+    /// lists.
     fn may_sign(&self) -> bool {
         self.own_fault(&self.state.borrow()).is_none()
     }
@@ -236,8 +272,8 @@ impl Node {
         self.readers.exposure(source).filter(|_| !self.makes_public)
     }
 
-    /// Older releases do not label their messages. An open node reads those only on the word of a
-    /// node that has the cluster's events and is open too.
+    /// Older releases do not label their messages with read restrictions. A public node reads such
+    /// messages only if another public node already serves all of the cluster's events.
     fn may_serve_unlabelled(&self) -> bool {
         if self.makes_public || self.readers.members_only || self.peers.is_empty() {
             return true;
@@ -251,16 +287,16 @@ impl Node {
         self.state.borrow().is_catching_up()
     }
 
-    /// The hosts that the collectors of this node call. `None`, which is all of them, if the
-    /// configuration has no collector that other nodes could have too.
+    /// The hosts that this node's collectors connect to. `None` means all hosts, and applies if
+    /// there is no collector that other nodes could share.
     pub(crate) fn host_share(&self) -> Option<HostShare> {
         self.share.collectors.as_ref()?;
         let others = self.peers.iter().map(|peer| peer.url.clone()).collect();
         Some(self.share.hosts_of(self.url.clone(), others))
     }
 
-    /// Whether this node signs the lists of members and roles: of those that can, it has the lowest URL.
-    /// If all did, nodes with different settings would replace each other's lists for ever.
+    /// Whether this node signs the member and role lists, as the eligible node with the lowest URL.
+    /// If all nodes did, those with different settings would replace each other's lists forever.
     pub(crate) fn signs_for_all(&self) -> bool {
         let is_before = |peer: &PeerNode| peer.url < self.url && peer.can_sign();
         self.may_sign() && !self.peers.iter().any(is_before)
@@ -292,7 +328,8 @@ impl Node {
         }
     }
 
-    /// An old checkpoint does no harm: messages are read again, and a gap is found again.
+    /// An outdated checkpoint is harmless: the node rereads some messages, and detects any gap
+    /// again.
     async fn save_checkpoints(&self) {
         let mut saved = None;
         loop {
@@ -308,13 +345,14 @@ impl Node {
         }
     }
 
-    /// Applies codes, joins and leaves of another node. Waits for the disk.
+    /// Applies another node's invite codes, joins and leaves. Blocks on the disk.
     fn merge_invitations(&self, changes: &[Change]) -> std::io::Result<()> {
         let policy = &self.app.policy;
         policy.commit_invitations(policy.invitations().turn(), changes)
     }
 
-    /// Applies tombstones of another node, and keeps them for the others. Waits for the disk.
+    /// Applies another node's tombstones, and logs them for the remaining nodes. Blocks on the
+    /// disk.
     fn add_tombstones(&self, tombstones: &[Tombstone]) -> anyhow::Result<()> {
         let message = |done| AdmitterIn::AddTombstones { tombstones: tombstones.to_vec(), done };
         AdmitterIn::send_and_wait(&self.admitter, message)?;
@@ -359,7 +397,8 @@ impl LocalNode for Node {
     }
 }
 
-/// The runtime may end while `work` runs. The task must notice that before it uses a timer.
+/// Yields after `work`, because the runtime may have shut down meanwhile, and the task must not use
+/// a timer then.
 async fn blocking<T>(work: impl FnOnce() -> T) -> T {
     let result = block_in_place(work);
     yield_now().await;

@@ -1,7 +1,46 @@
-//! Reading the store for clients: stored events, counts, replays and reconciliations.
+//! The read path: stored events, counts, replays and reconciliations (NIP-77).
 //!
-//! Each [`Job`] runs in slices, and holds no read transaction in between. Connections with jobs take turns,
-//! one slice each. The first slice of a small query needs no worker: see `inline.rs`.
+//! Each [`Job`] runs in slices, and holds no read transaction in between. Connections with jobs
+//! take turns, one slice each.
+//!
+//! # From `REQ` to `CLOSE`
+//!
+//! - **`REQ`** (`client/dispatch.rs`). Parses the filters, using the fast path in
+//!   `proto/compact/request.rs` if they have the usual layout, and checks the limits. A `REQ` that
+//!   reuses the id of an open subscription replaces it.
+//! - **Stored events** (`query/job.rs`). Scans the store in slices, taking turns with other
+//!   connections, and pauses while the client's outbox is full. The first slice of a small query
+//!   runs inline on the socket's thread (`query/inline.rs`).
+//! - **`EOSE`** (`query/job.rs`). Sends `EOSE` and attaches the subscription to the fan-out. If the
+//!   subscription hasn't missed any events, attaching is deferred until the fan-out's next message,
+//!   and a `CLOSE` in the meantime cancels it (`live/waiting.rs`).
+//! - **Catching up** (`live/fanout/catch_up.rs`). Sends the events admitted since the query's
+//!   ceiling: from memory if there are only a few, otherwise from the log.
+//! - **Live** (`live/fanout.rs`). Sends each new matching event.
+//! - **Lagging** (`live/fanout.rs`, `conn/outbox.rs`). When the outbox is full, the fan-out records
+//!   the last `Seq` it sent, and resumes from there once the client has read enough. A subscription
+//!   that lags for too long, or by too many events, ends with `CLOSED`.
+//! - **Delayed** (`live/fanout.rs`). If one event matches a very large number of a connection's
+//!   subscriptions, the excess subscriptions catch up a second later. The same happens to all live
+//!   searches when there is too much text to tokenise.
+//! - **End** (`conn/outbox.rs`). A `CLOSE`, a replacing `REQ` or a disconnect ends the subscription
+//!   while holding the outbox lock, so nothing is sent afterwards.
+//!
+//! Most subscriptions are short-lived, so the filter index works lazily. It queues long lists of
+//! authors and ids, and indexes them in batches or when an event first needs them
+//! (`filter-index/shard.rs`). Removing a subscription only marks it as dead, and a later sweep
+//! drops its entries (`filter-index/postings.rs`).
+//!
+//! # Read access
+//!
+//! `proto/visibility.rs` decides who may read an event, for queries, counts, reconciliation and
+//! live delivery alike. A `Viewer` holds the keys that a connection has authenticated with
+//! (`session/login.rs`, `conn/login.rs`). Whether a request ends with `EOSE` or `CLOSED` depends
+//! only on the filter and those keys, so a client learns nothing about events that it may not read.
+//!
+//! A request that needs authentication is held until the client authenticates (`client/held.rs`).
+//! Each authentication is assigned a position in the log. Private events after that position come
+//! from the live feed, and earlier ones from `query/withheld.rs`, so none is missed or sent twice.
 
 mod inline;
 mod job;
@@ -45,7 +84,7 @@ pub(crate) struct QueryContext {
     /// for ever after one.
     pub(crate) eose_hint: bool,
     pub(crate) budget: SliceBudget,
-    /// On their way to an outbox; empty between slices.
+    /// Frames that have yet to be added to an outbox.
     pub(crate) frames: Vec<u8>,
     pub(crate) steps: StepCounter,
 }
@@ -67,7 +106,7 @@ impl QueryContext {
     }
 }
 
-/// Adds the work of reads to a metric. The default has none.
+/// Adds the steps of each read to a metric. The default value counts nothing.
 #[derive(Clone, Default)]
 pub(crate) struct StepCounter(Option<Counter>);
 
@@ -76,7 +115,7 @@ impl StepCounter {
         Self(Some(metrics.query_steps.clone()))
     }
 
-    /// `read` must not send its answer: a client that has the answer finds the steps counted.
+    /// `read` must not send its response, so that the steps are counted before the client has it.
     fn measure<T>(&self, read: impl FnOnce() -> T) -> T {
         let (result, work) = Work::measure(read);
         if let Some(counter) = &self.0 {
@@ -103,7 +142,7 @@ pub(crate) fn work(
     while let Some((conn, mut job)) = scheduler.next() {
         let (status, message) = run_slice(&mut job, &conn, &mut context, metrics);
         if let Some(message) = message.and_then(|message| waiting.keep(message)) {
-            // Without a fan-out thread the relay is stopping.
+            // This fails only while the relay is stopping.
             let _stopping = fanout.blocking_send(message);
         }
         // This worker takes the next turn itself.
@@ -138,7 +177,8 @@ fn run_slice(
     (status, message)
 }
 
-/// Logs a request when it becomes slow, since its client may not wait for the end, and at its end.
+/// Logs a request as soon as it becomes slow, since its client may give up, and again when it
+/// finishes.
 fn log_if_slow(job: &mut Job, conn: &Conn, slice_time: Duration, status: &JobStatus) {
     let Some(slow) = conn.tracking.slow_request else { return };
     let Some(work) = job.add_work(slice_time) else { return };

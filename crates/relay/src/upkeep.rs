@@ -1,5 +1,23 @@
-//! Threads that look after the store in the background: the list of members, the removal of banned
-//! events, retention, and the quota for non-members. `server` starts them.
+//! Background threads that maintain the store: the web of trust, the removal of banned events,
+//! retention, and the non-member quota. `server` starts them.
+//!
+//! `docs/reference/retention.md` defines what is evicted, and the header of `upkeep/retention.rs`
+//! shows the parts that implement it. `ingest/stride.rs` and `ingest/brake.rs` keep publishers from
+//! outrunning eviction.
+//!
+//! # Members and non-members
+//!
+//! 1. **Attribute** (`policy/acting.rs`, `client/rules.rs`). The policy decides whether an event
+//!    was sent by a member or on a member's behalf. That includes a response to a member's request
+//!    (`policy/conversations.rs`); the admitter records such requests once their signatures have
+//!    been verified.
+//! 2. **Charge** (`ingest/screen.rs`, `ingest/quota.rs`). The admitter charges every other event to
+//!    the shared quota. A stored event doesn't record who sent it, so a separate file lists the
+//!    events sent by non-members (`data_dir/strangers.rs`), and anything not in that file is
+//!    treated as a member's. In a cluster, a node first asks the others whether any of them has
+//!    attributed the event to a member (`cluster/vouching.rs`).
+//! 3. **Evict** (`upkeep/strangers.rs`). The retention thread removes listed events when the quota
+//!    is exceeded.
 
 pub mod members;
 pub(crate) mod removal;

@@ -1,6 +1,19 @@
-//! The head: an index in memory of the part of the log that LMDB's indexes do not cover yet.
+//! The head (memtable): an in-memory index of the part of the log that the on-disk runs do not
+//! cover yet.
 //!
-//! A [`Head`] never changes. Admitter and committer publish new ones through [`HeadCell`].
+//! ```text
+//!              indexed_through              durable          last admitted
+//!  seq  1 ────────────┼────────────────────────┼──────────────────┼──▶
+//!       runs on disk,  │  runs in the head,     │ runs and events   │
+//!       log            │  log                   │ in the head       │
+//! ```
+//!
+//! A [`Head`] is immutable. The admitter and the committer publish new ones through [`HeadCell`].
+//!
+//! A reader loads the pointer to the head, opens a read transaction, and retries if a new head was
+//! published in between. This guarantees that everything flushed from earlier heads is already in
+//! LMDB, and that LMDB has no commit that the head doesn't know about. Entries that appear in both
+//! are deduplicated.
 
 pub(crate) mod batch;
 mod directory;
@@ -27,22 +40,23 @@ pub(crate) type Epoch = Arc<()>;
 /// Everything that is admitted and not yet in LMDB's indexes, as of one moment.
 #[derive(Clone, Default)]
 pub(crate) struct Head {
-    /// Oldest first; each covers the seqs above those of the one before it.
+    /// Oldest first. Each run covers higher seqs than the previous run.
     pub(crate) runs: Vec<Arc<Run>>,
     /// How many of the oldest runs are being written to LMDB and must stay as they are.
     pub(crate) draining: usize,
     /// Batches that are not in LMDB's log yet, oldest first.
     pub(crate) uncommitted: Vec<Arc<Batch>>,
-    /// Requests to vanish whose events are still to be removed, sorted by author. Nothing shows
-    /// these events any more.
+    /// Requests to vanish whose events have yet to be removed, sorted by author. Those events are
+    /// already hidden.
     pub(crate) vanishing: Arc<[Vanish]>,
-    /// The tallies of everything that is admitted and not removed.
+    /// The counts and id sums of all events that are admitted and not removed.
     pub(crate) sums: Arc<Sums>,
-    /// The highest seq that was admitted, whether it was committed or taken back.
+    /// The highest seq that was admitted, whether it was committed or rolled back.
     pub(crate) last_seq: Seq,
     pub(crate) rollback: Rollback,
-    /// Where the search for expired events begins; `None` is the first key. The events of lower keys are
-    /// removed, or a request to vanish hides them. A new event with a lower key moves it back.
+    /// Where the search for expired events begins; `None` is the first key. Events with lower keys
+    /// have been removed, or are hidden by a request to vanish. A new event with a lower key moves
+    /// the cursor back.
     pub(crate) expiry_cursor: Option<IndexKey>,
     pub(crate) epoch: Epoch,
 }
@@ -52,16 +66,16 @@ pub(crate) struct Head {
 pub(crate) struct Rollback {
     /// The number of failed commits.
     pub(crate) count: u64,
-    /// The last one took back every event above this.
+    /// The last failed commit rolled back every event above this seq.
     pub(crate) durable: Seq,
 }
 
-/// An event in the head.
+/// The result of looking an event up in the head.
 pub(crate) enum InHead<'a> {
     Removed,
-    /// It is admitted and not committed.
+    /// The event is admitted, but not yet committed.
     Event(EventRef<'a>),
-    /// If it exists, it is in LMDB's log.
+    /// If the event exists, it is in LMDB's log.
     Unknown,
 }
 
@@ -92,7 +106,8 @@ impl Head {
         self.runs.iter().map(|run| run.bytes()).sum()
     }
 
-    /// For a run that is not being drained. False if it was merged with others meanwhile.
+    /// Replaces a run, which must not be draining. Returns false if it has been merged in the
+    /// meantime.
     pub(crate) fn replace_run(&mut self, old: &Arc<Run>, new: Arc<Run>) -> bool {
         let Some(at) = self.runs.iter().position(|run| Arc::ptr_eq(run, old)) else { return false };
         if new.keys() == 0 {
@@ -110,8 +125,8 @@ impl Head {
         changes
     }
 
-    /// Takes back everything above `durable` after a failed commit. Its seqs are not given again,
-    /// since subscribers know them.
+    /// Rolls back everything above `durable` after a failed commit. Those seqs are not reused until
+    /// the store is reopened, because live subscriptions and mirrors may remember them.
     pub(crate) fn roll_back(&mut self, durable: Seq, vanishing: Arc<[Vanish]>) {
         self.sums = Arc::new(self.sums.changed_roughly(&self.uncommitted_changes_reversed()));
         self.uncommitted.clear();
@@ -143,7 +158,8 @@ impl HeadCell {
         self.current.load_full()
     }
 
-    /// Publishes a changed head. Both writers come here, so changes must be quick.
+    /// Publishes a changed head. The admitter and the committer share this lock, so `change` must
+    /// be quick.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Head) -> T) -> T {
         let _turn = self.writers.lock();
         let mut head = Head::clone(&self.current.load());
@@ -153,7 +169,7 @@ impl HeadCell {
     }
 }
 
-/// A new run, merged with as many of the newest runs as keeps their number logarithmic. It is
+/// A new run, merged with enough of the newest runs to keep the number of runs logarithmic. It is
 /// prepared before the lock is taken.
 pub(crate) struct MergedRun {
     run: Arc<Run>,

@@ -1,11 +1,20 @@
-//! Sets for reconciliation (NIP-77): the events that a filter matches, in the order of time and id.
+//! Sets for reconciliation (NIP-77): the events that a filter matches, ordered by timestamp and id.
 //!
-//! The store keeps sums of all events at any time. So a [`LiveSet`], of everything or of a span of
-//! time, builds nothing and holds nothing, and each of its views is the store as of one moment. The
-//! set of any other filter is built by a scan, in slices, up to a number of items.
+//! - For all events, or all events in a time range, a [`LiveSet`] uses sums that the store
+//!   maintains incrementally, so the cost is independent of the number of events.
+//! - For any other filter, the set is built by a scan and kept in memory until the session ends.
 //!
-//! No set has removed or expired events, or events that the viewer may not read. Live sets have no
-//! events of private kinds, whoever reads, but for the operator.
+//! A set never contains removed or expired events, or events that the viewer may not read. A live
+//! set includes private kinds only for a viewer who may read everything.
+//!
+//! Every head carries the sums for *all* events that have been admitted and not removed
+//! (`sums.rs`), so a snapshot is all that a reconciliation set needs. Events that have expired but
+//! not yet been removed are looked up and subtracted.
+//!
+//! A range's fingerprint is computed from the difference between two prefix sums.
+//! For a viewer who may read everything, ranges are split at bucket edges, which requires no reads.
+//! The edges are influenced by private events, so for all other viewers, ranges are split between
+//! visible items instead.
 
 mod hidden;
 pub(crate) mod view;
@@ -30,21 +39,21 @@ pub struct SetOptions<'a> {
     /// Live sets are for viewers who may read everything, or everything but the store's [private
     /// kinds](crate::Options::private_kinds). For others a set is built.
     pub viewer: &'a Arc<Viewer>,
-    /// How many items a set may have that must be built. Live sets have no bound.
+    /// The maximum size of a set that has to be built. Live sets have no limit.
     pub items_max: usize,
 }
 
 #[allow(clippy::large_enum_variant, reason = "there is one for each session")]
 pub enum ReconcileSet {
-    /// Take a view for each message.
+    /// The set is ready. Take a new view of it for each message.
     Live(LiveSet),
-    /// It must be built first.
+    /// The set must be built first.
     Build(SetBuild),
 }
 
 impl Store {
-    /// The set of the events that `filter` matches. With a `limit` it is the newest so many, ties
-    /// by the lowest id (NIP-77). Nothing is read yet.
+    /// The set of the events that `filter` matches. A `limit` selects the newest events, with ties
+    /// broken by the lowest id (NIP-77). Nothing is read yet.
     pub fn reconcile_set(&self, filter: &Filter, options: SetOptions<'_>) -> ReconcileSet {
         match LiveSet::of(self, filter, options.viewer) {
             Some(live) => ReconcileSet::Live(live),
@@ -53,7 +62,7 @@ impl Store {
     }
 }
 
-/// A set that the store keeps. Holding it costs nothing.
+/// A set that the store maintains incrementally. Holding it costs nothing.
 #[derive(Clone)]
 pub struct LiveSet {
     store: Store,
@@ -77,7 +86,7 @@ impl LiveSet {
             && filter.limit.is_none();
         let part = if without_kinds.is_empty() { Part::All } else { Part::Public };
         let is_kept = part == Part::All || without_kinds == store.options().private_kinds;
-        // Beside a writer sums cannot follow what is removed.
+        // A read-only store cannot update its sums when the writing process removes events.
         (is_window && is_kept && !store.0.is_read_only).then(|| Self {
             store: store.clone(),
             since: filter.since.unwrap_or_default(),
@@ -87,13 +96,12 @@ impl LiveSet {
         })
     }
 
-    /// The set as it is at this moment, without events that are expired at `now`: exactly what a
-    /// scan would give. It holds a read transaction, so drop it when a message is answered.
+    /// A snapshot of the set, without events that have expired at `now`: exactly what a scan would
+    /// return. It holds a read transaction, so drop it after answering a message.
     ///
-    /// Expired events that are not removed yet, and those that are still to be removed for a
-    /// request to vanish, are looked up each time. For more than 1,048,576 of them there is no view
-    /// ([`ReadError::Unsettled`]). Nor does a remote viewer get one once an unsigned event is stored: ask
-    /// for the set again.
+    /// Each call looks up the expired and vanished events that await removal. It fails with
+    /// [`ReadError::Unsettled`] if there are more than 1,048,576 of them. It also fails for a
+    /// remote viewer once an unsigned event is stored; request the set again in that case.
     pub fn view(&self, now: Timestamp) -> Result<LiveView<'_>, ReadError> {
         let view = LiveView::take(&self.store.0, (self.since, self.until), self.part, now)?;
         if self.is_remote && self.store.0.signed_through.may_have_unsigned() {
@@ -105,8 +113,8 @@ impl LiveSet {
 
 /// A set that is being built for one session, in slices like those of a [`Scan`].
 pub struct SetBuild {
-    /// Present until index entries are counted, so that a set that is too large is not built in
-    /// vain. Most sets are whole before they are large enough for that.
+    /// Counts index entries, to reject an oversized set without building it. `None` once that is
+    /// done. Most sets are complete before they are large enough to need the count.
     count: Option<Count>,
     scan: Scan,
     items: Vec<SetItem>,
@@ -139,8 +147,8 @@ impl SetBuild {
         }
     }
 
-    /// Goes on with the work, within the budget. Events that are expired at `now` are left out. Not
-    /// to be called again after anything but [`BuildState::More`].
+    /// Continues building, within the budget. Events that have expired at `now` are omitted. Call
+    /// it again only after [`BuildState::More`].
     pub fn slice(&mut self, now: Timestamp, budget: SliceBudget) -> Result<BuildState, ReadError> {
         if self.items.len() >= UNCOUNTED_SET_ITEMS_MAX
             && let Some(count) = &mut self.count
@@ -164,17 +172,17 @@ impl SetBuild {
         })
     }
 
-    /// The memory of its walks over the index, which [`Self::memory_bytes`] leaves out.
+    /// The memory used by the index walks, which [`Self::memory_bytes`] excludes.
     pub fn scan_bytes(&self) -> usize {
         self.scan.memory_bytes() + self.count.as_ref().map_or(0, Count::memory_bytes)
     }
 
-    /// The memory of its items at this moment.
+    /// The memory currently used by the set's items.
     pub fn memory_bytes(&self) -> usize {
         self.items.capacity() * size_of::<SetItem>()
     }
 
-    /// True when all items are there, or one too many.
+    /// Returns true once the set is complete, or has one item too many.
     fn gather(&mut self, now: Timestamp, budget: SliceBudget) -> Result<bool, ReadError> {
         let (items, is_counted) = (&mut self.items, self.count.is_none());
         let wanted = self.limit.min(self.items_max.saturating_add(1));

@@ -1,9 +1,23 @@
-//! Stored events that filters match: newest first, in slices.
+//! Finds the stored events that match a request's filters, newest first.
 //!
-//! A [`Scan`] is the union of one stream for each filter. A stream walks the index groups that the
-//! planner chose, reads their events in batches, and checks each against the filter. The answer
-//! holds what was stored up to the scan's ceiling and is alive when it is given. At the end follow
-//! the successors of versions that were replaced meanwhile.
+//! A [`Scan`] is the union of one stream per filter. A stream walks the index groups that the
+//! planner chose, and reads their events in batches. The scan runs in slices, and holds no
+//! transaction between them. These rules apply to every plan:
+//!
+//! - **Ceiling.** The first slice fixes the highest seq that the scan will return; later events are
+//!   left to the live subscription. An event that is removed between slices is omitted, and doesn't
+//!   count toward a limit.
+//! - **Versions.** A profile can be replaced between slices, which puts the new version above the
+//!   ceiling. For replaceable and addressable kinds, the last slice therefore also reads the log
+//!   from the ceiling to the end, and raises the ceiling. A result may contain both the old and the
+//!   new version, but never neither.
+//! - **Every index hit is matched again** against the record, so a hash collision or a shared class
+//!   costs only an extra lookup.
+//! - **Limits.** Each filter has its own limit, and an event that matches several filters counts
+//!   toward each of them. The scan never reads past a limit to see whether there are more results,
+//!   because the next event might be private and the response must not reveal it.
+//! - **Plans may differ.** The planner samples index keys, which depend on `hash_key`. Two stores
+//!   with the same events may therefore choose different indexes, but they return the same results.
 
 pub(crate) mod count;
 mod entry;
@@ -26,11 +40,11 @@ use crate::Store;
 use crate::error::ReadError;
 use crate::options::{Meter, SliceBudget};
 
-/// The operator's bounds for a filter's `limit`. `None` is unlimited.
+/// The operator's default and maximum for a filter's `limit`. `None` is unlimited.
 ///
-/// A smaller `limit` of the client is exact. Where the operator's applies, the other matches of the
-/// last event's second follow, at most `max_limit` of them: a client that continues with `until`
-/// would miss them (NIP-67).
+/// A lower `limit` set by the client is applied exactly. If the operator's limit truncates a
+/// result, up to `max_limit` more matches with the last event's timestamp follow, because a client
+/// that paginates with `until` would miss them (NIP-67).
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ScanOptions {
     /// For filters without a limit that do not [name their events](Filter::names_events).
@@ -51,19 +65,19 @@ impl ScanOptions {
     }
 }
 
-/// The stored answer to a REQ: the union of its filters' newest matches, each event once, newest
-/// first and then lowest id first.
+/// The stored events for a `REQ`: the union of its filters' newest matches, without duplicates,
+/// ordered newest first and then by lowest id.
 pub struct Scan {
     store: Store,
     /// Set by the first slice.
     ceiling: Option<Seq>,
-    /// Whether events that replace one another are asked for.
+    /// Whether the filters can match replaceable or addressable events.
     wants_versions: bool,
     union: Union,
 }
 
 impl Scan {
-    /// The answer leaves out events that the viewer may not read. Nothing is read yet.
+    /// Prepares a scan of the events that the viewer may read. Nothing is read yet.
     pub fn new(
         store: &Store,
         filters: &[Filter],
@@ -78,36 +92,38 @@ impl Scan {
         }
     }
 
-    /// For the relay itself: every event that matches, up to the limits of the filters.
+    /// A scan for the relay's own use, which includes private events and applies only the filters'
+    /// own limits.
     pub fn of_everything(store: &Store, filters: &[Filter]) -> Self {
         Self::new(store, filters, ScanOptions::default(), &Viewer::of_everything().into())
     }
 
-    /// Leaves out all events that were stored after `ceiling`, successors too. To be called before
-    /// the first slice.
+    /// Omits all events stored after `ceiling`, including new versions of replaced events. Call
+    /// this before the first slice.
     #[must_use]
     pub fn up_to(self, ceiling: Seq) -> Self {
         Self { ceiling: Some(ceiling), wants_versions: false, ..self }
     }
 
-    /// For a reader of ids and times, from which no event leaves the store.
+    /// Skips checksums, for a caller that needs only ids and timestamps.
     pub(crate) fn without_checksums(self) -> Self {
         Self { union: self.union.with_checksums(Checksums::Skip), ..self }
     }
 
-    /// The newest event that can be part of the answer. Later ones belong to the live feed. The
-    /// first slice sets the ceiling, and the last one may raise it.
+    /// The highest `Seq` that the scan can return. Later events belong to the live subscription.
+    /// The first slice sets the ceiling, and the last one may raise it.
     pub fn ceiling(&self) -> Seq {
         self.ceiling.unwrap_or(Seq::ZERO)
     }
 
-    /// Passes the next events to `sink`, up to the budget or until `sink` returns false; the event
-    /// it returns false for counts as given. Events that are expired at `now` are left out.
+    /// Passes the next events to `sink`, until the budget is spent or `sink` returns false. In that
+    /// case, the last event still counts as delivered. Events that have expired at `now` are
+    /// omitted.
     ///
-    /// An answer of one slice is the store as of one moment. In a longer one, a version that is
-    /// replaced before its turn is missing; its successor follows at the end, out of order, if the
-    /// limits leave room. So every answer that no limit cuts has a version of each address that had
-    /// one all along.
+    /// A scan that takes one slice sees a single snapshot. In a longer scan, a version that is
+    /// replaced before its turn is omitted, and the new version follows at the end, out of order,
+    /// if the limits allow. A result that is not truncated therefore has a version of every event
+    /// address that existed throughout.
     pub fn slice(
         &mut self,
         now: Timestamp,
@@ -143,7 +159,7 @@ impl Scan {
         Ok(if is_through || !has_room { state } else { ScanState::More })
     }
 
-    /// The memory that it holds until its next slice. Finding out takes a step for each value of its filters.
+    /// The memory that the scan holds between slices. Computing it takes one step per filter value.
     pub fn memory_bytes(&self) -> usize {
         self.union.memory_bytes()
     }

@@ -1,4 +1,63 @@
-//! Writing: the admitter decides about events and publishes them, the committer makes them durable.
+//! The write path. The admitter accepts or rejects events and makes them visible, and the committer
+//! makes them durable.
+//!
+//! 1. The admitter decides on each event in a batch, assigns seqs, builds a run, and publishes a
+//!    new head that includes it. Readers can now see the batch. Its tombstones and removals are
+//!    also in the head, so later decisions take them into account.
+//! 2. The committer writes all pending batches in one LMDB transaction. It appends records with
+//!    `MDB_APPEND`, removes records, writes tombstones, `last_seq` and `stored_bytes`, and runs one
+//!    slice of a merge. It then commits, which fsyncs.
+//! 3. The committer publishes a head without these batches' events, which are read from the log
+//!    from then on.
+//!
+//! The relay, the CLI commands and `zeolite-db` share this code. `backlog` handles work that spans
+//! several batches, and `group_commit` handles failed commits and compaction when idle. The relay
+//! drives them from two threads, and the others use [`Writer`](crate::Writer).
+//!
+//! # Write amplification
+//!
+//! LMDB is copy-on-write: a commit copies every page that it changes, along with that page's
+//! ancestors. Committing one small event therefore takes two fsyncs and writes six 4 KiB pages: the
+//! last leaf of `log` and its branch page, `meta` for `last_seq`, LMDB's table list and free list,
+//! and finally LMDB's own meta page. Writing less would require a separate write-ahead log in front
+//! of LMDB.
+//!
+//! Events that arrive together share these page writes. New events' index keys and sums stay in the
+//! head for the time being, and a duplicate writes nothing. Once its dead entries are gone, an idle
+//! relay writes only to `lock.mdb`, which every transaction modifies.
+//!
+//! # Removal
+//!
+//! An event is removed when it is replaced, deleted, covered by a request to vanish, expired, or
+//! dropped by retention. The removal is recorded in the head as soon as its batch is admitted. Once
+//! the batch has committed, the event's entries in the runs are *dead*.
+//!
+//! The cost of a removal is proportional to the event's number of index keys, and a single message
+//! can request thousands of removals. All removals that can wait are therefore done in slices:
+//! those caused by deletion requests, requests to vanish, expiration and operators. If a deletion
+//! request has too many targets for one slice, the admitter defers it, and stores it only once it
+//! has been fully carried out; until then, each slice acts like a smaller deletion request. The
+//! relay starts a slice only when the previous one is on disk. While a long-running reader such as
+//! a backup is active, every removal consumes new pages, so the relay slows down expiration.
+//!
+//! # Dead entries
+//!
+//! Readers skip dead entries, using the `removed` bitmap where there are many. Dead entries never
+//! count toward any limit that affects a result. The search for expired events starts from a cursor
+//! in the head, which is moved back by a failed commit or by a new event with an earlier
+//! expiration.
+//!
+//! Merges drop dead entries, but large runs are rarely merged. The committer therefore also removes
+//! dead entries from existing runs, even under load:
+//!
+//! | operation | drops | starts |
+//! |---|---|---|
+//! | purge (`write/purge.rs`) | all dead entries in one of the head's runs | when a quarter of the run's events have been removed, or otherwise after a delay |
+//! | sweep (`write/sweep.rs`) | dead entries in the on-disk blocks where they are concentrated | after many removals, when reads have hit many dead entries, or otherwise after a delay |
+//! | full sweep | all dead entries on disk | after a delay of one second per block, counted from the last full sweep or from when the store was opened |
+//!
+//! Each delay is proportional to the amount of work, which bounds the average CPU and IO cost. On
+//! average, full sweeps write at most one block per second.
 
 pub(crate) mod admitter;
 pub(crate) mod backlog;

@@ -1,4 +1,5 @@
-//! The simulation of a relay's life: the real program, with all its features at once, for months.
+//! The life simulation: the real binary, with all its features at once, for months.
+//! `docs/internals/testing.md` explains how to run it.
 //!
 //! An odd seed is a `trial` of the four guarantees. An even one combines features and faults:
 //!
@@ -8,8 +9,56 @@
 //!                    perhaps a fault, a few steps, the fault ends, settle, read
 //! ```
 //!
-//! `steps` drive the relays by their sockets and commands, and tell each one's `model` what they did.
-//! `checks` compare the two. `docs/internals/life.md` lists both.
+//! `steps` drive the relays by their sockets and commands, and tell each one's `model` what they
+//! did. `checks` compare the two.
+//!
+//! # Random feature combinations
+//!
+//! The seed picks one of the three `init` configurations, and adds a random selection of: a size
+//! limit, retention rules, the archive, search, members, a slow write policy plugin that exits on
+//! some events, a mirror in either direction with or without NIP-77, a collector, a second node,
+//! and 16 KiB database pages. It then runs four to nine rounds of a few steps each.
+//!
+//! | actor | possible steps |
+//! |---|---|
+//! | clients | publish, replace, delete and vanish; send floods, expiring events and duplicates; hoard memory |
+//! | the operator | imports events, deletes by filter or IP address, bans, changes the members, reloads with different limits, upgrades, restarts, or loses the configuration; switches to a copy made by `backup`, `compact` or `repair`, or to an older backup |
+//! | the environment | advances the clock by up to 200 days, adds old events to the upstream, kills relays, fills the disk, or crashes the plugin |
+//!
+//! Ordinary settings are given small values, so that even a small store compacts its index and hits
+//! its limits. A few runs import 70,000 events that all expire at the same moment.
+//!
+//! # Checks after each round
+//!
+//! After each round, the faults are cleared and the relays are given as long to recover as the
+//! documentation promises. Each store is then compared with a model:
+//!
+//! 1. Every acknowledged event is present, unless a retention rule removes it. A full store may
+//!    evict in any order, but must keep at least half of its limit. Events that their author
+//!    removed stay removed.
+//! 2. `REQ`, `COUNT`, search and NIP-77 return the same results as the oracle, for an
+//!    unauthenticated client, a non-member, a member and a privileged key.
+//! 3. The store is within its size limit after `store.retention_s`, and no single IP address can
+//!    fill a tenth of it. The database file stays in proportion to the stored events, and client
+//!    memory to its limit.
+//! 4. Mirrors, collectors and nodes have copied everything that they should have, and every
+//!    rejection is justified.
+//! 5. `/health`, `status` and exit codes are consistent with what clients observe.
+//! 6. At the end, a request takes at most three times as many steps (`zeolite_query_steps_total`)
+//!    as it does in a fresh store with the same events. Counts below 16 are rounded up to 16.
+//!
+//! These runs don't cover power cuts, corrupted pages, NATS, invitations or live subscriptions, and
+//! the upstream is always another zeolite. Other tests cover those cases, and `just bench-aging`
+//! runs a large store at a high write rate.
+//!
+//! # Extending the simulation
+//!
+//! | to add | do this |
+//! |---|---|
+//! | a threat to a guarantee | Add a function to `trial/stories.rs`, `trial/floods.rs`, `trial/incidents.rs` or `trial/slips.rs`. Assert on what the user was promised, never on the rule that implements it. |
+//! | a feature or setting | Add it to `setup.rs`. |
+//! | a new kind of step | Add a function to `steps`, and list it in `STEPS`. |
+//! | a new reason, other than eviction, for an event to be missing | Document it first, and then add it to `model/verdict.rs`. |
 
 mod authors;
 mod checks;

@@ -1,5 +1,8 @@
-//! The admitter thread gives events their place in the log, and sends them to the fan-out and the
+//! The admitter thread assigns each accepted event its `Seq`, and passes it to the fan-out and the
 //! committer.
+//!
+//! It first restores the queue's order, applies any policy changes since the event was checked, and
+//! charges the quotas. All removals go through this thread too.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -41,23 +44,23 @@ use crate::system::clock;
 /// fills, then publishers wait.
 pub(crate) enum AdmitterIn {
     Checked(CheckedSlice),
-    /// Remove these events, and send a message to `done` when that is on disk. It is dropped if
-    /// that never happens.
+    /// Removes these events. `done` gets a message once the removal is on disk, and is dropped if
+    /// it fails.
     Remove {
         seqs: Vec<Seq>,
         done: Sender<()>,
     },
-    /// Remove these from the archive, in the same way.
+    /// Removes these parts of the archive. `done` works as in `Remove`.
     WipeArchive {
         parts: Vec<ArchivePart>,
         done: Sender<()>,
     },
-    /// Take over these tombstones of another node, in the same way.
+    /// Stores another node's tombstones. `done` works as in `Remove`.
     AddTombstones {
         tombstones: Vec<Tombstone>,
         done: Sender<()>,
     },
-    /// From now on, note the versions that are deleted by their id for the other nodes.
+    /// Starts logging the versions that are deleted by id, for the other nodes.
     LogTombstones(Arc<TombstoneLog>),
     Expire(Timestamp),
 }
@@ -70,7 +73,7 @@ impl AdmitterIn {
     ) -> anyhow::Result<()> {
         let (done, is_done) = bounded(1);
         let is_sent = admitter.send(removal(done)).is_ok();
-        anyhow::ensure!(is_sent && is_done.recv().is_ok(), "the store takes no changes");
+        anyhow::ensure!(is_sent && is_done.recv().is_ok(), "the store is not accepting writes");
         Ok(())
     }
 }
@@ -78,7 +81,7 @@ impl AdmitterIn {
 pub(crate) struct AdmitterThread {
     pub(crate) admitter: Admitter,
     pub(crate) policy: Arc<PolicyState>,
-    /// On a relay for members.
+    /// Enforces the non-member quota, on a relay with members.
     pub(crate) screen: Option<Screen>,
     pub(crate) daily_quota: Option<Arc<DailyQuota>>,
     pub(crate) recent: Arc<RecentClients>,
@@ -87,18 +90,19 @@ pub(crate) struct AdmitterThread {
     pub(crate) ephemerals: EphemeralCount,
     /// Ephemeral events of the last minute or two.
     pub(crate) known_ephemerals: RecentIds,
-    /// For clients that subscribe late, if the operator wants that.
+    /// The buffer for clients that subscribe late, if `live.ephemeral_keep_s` is set.
     pub(crate) kept_ephemerals: Option<Arc<KeptEphemerals>>,
-    /// To the mirrors that send them up.
+    /// Passes ephemeral events to the mirrors that upload them.
     pub(crate) ephemeral_feed: broadcast::Sender<Event>,
     pub(crate) committer: Sender<CommitterIn>,
-    /// In a cluster with a stream.
+    /// Set in a cluster with NATS.
     pub(crate) replication: Option<Replication>,
     pub(crate) start: Instant,
     pub(crate) removals: Removals,
-    /// Since the last tick of the timer.
+    /// How much the file has grown since the last timer tick.
     pub(crate) file_growth: FileGrowth,
-    /// The count of deletions at the last failed commit: what was known before it may be lost.
+    /// The deletion count at the last failed commit. A duplicate that was found before then may
+    /// have lost its stored copy.
     pub(crate) lost_at: u64,
 }
 
@@ -106,9 +110,9 @@ pub(crate) struct AdmitterThread {
 /// no event waits for more than one.
 #[derive(Default)]
 pub(crate) struct Removals {
-    /// The senders of deletions wait for their outcomes here, and messages for their removals.
+    /// Deletion requests that await their outcomes, and `done` senders that await their removals.
     backlog: Backlog<Origin, Sender<()>>,
-    /// Set on the node of a cluster.
+    /// Set only in a cluster.
     log: Option<Arc<TombstoneLog>>,
     /// Gets a message when the last batch is on disk.
     written: Option<Receiver<()>>,
@@ -118,16 +122,17 @@ pub(crate) struct Removals {
 #[derive(Default)]
 struct Batch {
     began: Timestamp,
-    /// With their outcomes; `None` for the next of `events`.
+    /// Each event's origin and outcome. The entries without an outcome correspond, in order, to
+    /// `events`.
     origins: Vec<(Origin, Option<Outcome>)>,
     events: Vec<Verified<Event>>,
     debits: Debits,
-    /// The events from clients, with their places in `events`.
+    /// The events from clients, each with its index in `events`.
     sent: Vec<(usize, RecentEvent)>,
-    /// The duplicates among `origins`, by place and id, with the count of deletions when they were
+    /// For each duplicate: its index in `origins`, its id, and the deletion count when it was
     /// found.
     known: Vec<(usize, EventId, u64)>,
-    /// With their places in `origins`.
+    /// The ephemeral events, each with its index in `origins`.
     ephemeral: Vec<(Event, usize)>,
 }
 
@@ -242,7 +247,8 @@ impl AdmitterThread {
         if !event.view().kind().is_ephemeral() {
             return self.offer(batch, origin, event, policy).err().map(Outcome::Blocked);
         }
-        // Ephemeral events are not stored, so mirrors could send them in a circle.
+        // Ephemeral events are not stored, so without this check mirrors could forward them in a
+        // loop.
         let is_kept = |kept: &KeptEphemerals| kept.contains(event.view());
         if self.known_ephemerals.contains(&origin.id)
             || self.kept_ephemerals.as_deref().is_some_and(is_kept)
@@ -254,7 +260,7 @@ impl AdmitterThread {
         Some(Outcome::Ephemeral)
     }
 
-    /// Adds an event for the store, if the quotas have room for it.
+    /// Adds an event to the batch, unless that would exceed a quota.
     fn offer(
         &mut self,
         batch: &mut Batch,
@@ -299,7 +305,8 @@ impl AdmitterThread {
                 None => Standing::Member,
             };
             if let Some(kept) = &self.kept_ephemerals {
-                // Before it is counted, so that a query that sees the count finds the event.
+                // Buffer the event before counting it, so that a query that sees the count finds
+                // it.
                 kept.insert(event.view(), standing, self.ephemerals.get() + 1, Instant::now());
             }
             let number = self.ephemerals.count_one();
@@ -328,7 +335,7 @@ impl AdmitterThread {
             let next = || outcomes.next().expect("admission gives one outcome for each event");
             match known.or_else(next) {
                 Some(outcome) => answers.push(Answer { origin, outcome }),
-                // It waits for its own removals, and no other event has to wait for it.
+                // A large deletion request waits for its removals without holding up other events.
                 None => {
                     self.removals.backlog.defer(origin.id, Origin { in_flight: None, ..origin })
                 }
@@ -376,8 +383,8 @@ impl AdmitterThread {
             log.add(&self.admitter.take_deleted_versions());
         }
         if has_deletions {
-            // After the admission, so that a verifier that reads the new count also sees the
-            // deletion.
+            // Increment after the admission, so that a verifier that reads the new count also sees
+            // the deletion.
             self.verifiers.deletions.fetch_add(1, Ordering::AcqRel);
         }
         if !admitted.stored.is_empty() {
@@ -386,8 +393,7 @@ impl AdmitterThread {
         }
     }
 
-    /// After a failed commit, events that were admitted before it are neither known nor sent any
-    /// more.
+    /// After a failed commit, stops delivering the lost events and treating them as duplicates.
     fn notice_rollback(&mut self) {
         if let Some(durable) = self.admitter.take_rollback() {
             self.lost_at = self.verifiers.deletions.fetch_add(1, Ordering::AcqRel) + 1;
@@ -395,7 +401,8 @@ impl AdmitterThread {
         }
     }
 
-    /// A duplicate that was deleted or lost since the verifier found it is none.
+    /// Corrects the outcome of each duplicate whose stored copy has been deleted, or lost in a
+    /// failed commit, since the verifier found it.
     fn recheck_known(&mut self, batch: &mut Batch) {
         self.notice_rollback();
         let deletions = self.verifiers.deletions.load(Ordering::Acquire);
@@ -421,7 +428,7 @@ impl AdmitterThread {
     fn go_on_removing(&mut self) {
         match self.removals.backlog.removal_step(&mut self.admitter) {
             Ok(Some(RemovalStep { admitted, done, .. })) => {
-                // A known event may be gone, as after a deletion.
+                // Like a deletion, this may remove the stored copy of a duplicate.
                 self.publish(&admitted, Vec::new(), true);
                 self.commit(Some(admitted.pending), Vec::new(), done);
             }
@@ -458,7 +465,8 @@ impl AdmitterThread {
     }
 }
 
-/// The store has logged why it stopped writing, and would repeat that for each batch.
+/// Logs an error, unless the store has stopped writing: it has already logged why, and every batch
+/// would repeat that.
 fn log(error: &WriteError, what: &str) {
     if !matches!(error, WriteError::Stopped(_)) {
         tracing::error!(%error, "{what}");
@@ -479,7 +487,7 @@ impl Batch {
     }
 }
 
-/// A ban does not keep out a request to vanish.
+/// Whether a ban covers the event. A banned author may still request to vanish.
 pub(crate) fn is_banned(event: &Event, moderation: &Moderation) -> bool {
     let view = event.view();
     moderation.banned_events.contains_key(&view.id())
@@ -487,7 +495,7 @@ pub(crate) fn is_banned(event: &Event, moderation: &Moderation) -> bool {
         || (view.kind() != Kind::VANISH && moderation.banned_pubkeys.contains_key(&view.pubkey()))
 }
 
-/// Puts slices back in order. The ingest queue bounds what waits for an earlier one.
+/// Puts slices back in order. The ingest queue limits how many can be waiting here.
 #[derive(Default)]
 pub(super) struct Slices {
     next: u64,

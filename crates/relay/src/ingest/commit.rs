@@ -1,4 +1,5 @@
-//! The committer thread writes all waiting batches in one transaction, then sends their answers.
+//! The committer thread writes all waiting batches in one transaction (group commit), then sends
+//! each event's `OK`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,11 +13,11 @@ use crate::metrics::Metrics;
 
 /// A message to the committer thread. If its inbox is full the admitter waits.
 pub(crate) struct CommitterIn {
-    /// `None` if only answers have to wait for earlier batches.
+    /// `None` if there is nothing to write, but the answers must wait for earlier batches.
     pub(super) pending: Option<PendingBatch>,
     /// To be sent once the batch is on disk.
     pub(super) answers: Vec<Answer>,
-    /// Gets a message when it is.
+    /// Gets a message once the batch is on disk.
     pub(super) done: Option<Sender<()>>,
 }
 
@@ -37,7 +38,7 @@ pub(crate) fn commit(
             answers.extend(message.answers);
             done.extend(message.done);
         }
-        // First, or a node would remove a republished event again after a crash.
+        // Save this log first, or a node would remove a republished event again after a crash.
         if let Some(removals) = answers.iter().find_map(|answer| answer.origin.removals.as_ref()) {
             removals.save();
         }
@@ -46,7 +47,7 @@ pub(crate) fn commit(
         }
         alarm.on_commit(committer.stored_bytes());
         for done in done {
-            // The channel has room, or the receiver is gone.
+            // This fails only if the receiver is gone.
             let _ = done.try_send(());
         }
         for answer in &mut answers {
@@ -56,7 +57,7 @@ pub(crate) fn commit(
     }
 }
 
-/// The next message. Until there is one the store merges its runs.
+/// Waits for the next message, and compacts the index in the meantime.
 fn next(
     group: &mut GroupCommit,
     committer: &mut Committer,

@@ -1,4 +1,7 @@
-//! Where publishers hand in their events, and wait while too many are under way.
+//! Backpressure: publishers submit their events here, and wait while too many are in flight.
+//!
+//! While preloading is on, a client that mostly sends duplicates is limited to about 64 unanswered
+//! events, since larger bursts would delay other publishers.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -20,27 +23,26 @@ use crate::limits::{
 };
 use crate::metrics::Metrics;
 
-/// The publishers' end of the queue. One permit for each event covers its way from the parser to
-/// its `OK`.
+/// The publishers' end of the queue. Each event holds a permit from parsing until its `OK`.
 pub(crate) struct Ingest {
     pub(crate) preloader: Arc<Preloader>,
     permits: Arc<Semaphore>,
-    /// One for each connection with an event in the queue, so that one event of each always has
-    /// room.
+    /// A separate pool for each connection's first event in flight, so that a full queue never
+    /// shuts a connection out.
     first_permits: Arc<Semaphore>,
-    /// The least an event counts for, so that the bound on bytes bounds events too.
+    /// The minimum cost of an event, so that the byte limit also limits the number of events.
     cost_bytes_min: usize,
-    /// What each byte of an event counts for: more than 1 on a small disk.
+    /// The cost of each byte of an event. It is more than 1 on a small disk.
     byte_cost: usize,
     has_policy_program: bool,
     pub(crate) recall: Arc<Recall>,
-    /// Set on the node of a cluster.
+    /// Set only in a cluster.
     pub(crate) removals: OnceLock<Arc<RemovalLog>>,
     metrics: Arc<Metrics>,
 }
 
 impl Ingest {
-    /// At most `events_max` events and [`INGEST_BYTES_MAX`] bytes are under way.
+    /// Allows at most `events_max` events and [`INGEST_BYTES_MAX`] bytes in flight.
     pub(crate) fn new(preloader: Arc<Preloader>, events_max: usize, metrics: Arc<Metrics>) -> Self {
         Self {
             preloader,
@@ -55,7 +57,7 @@ impl Ingest {
         }
     }
 
-    /// Lowers the bound on the bytes that are under way.
+    /// Lowers the limit on bytes in flight.
     pub(crate) fn with_bytes_max(self, bytes_max: usize) -> Self {
         Self { byte_cost: INGEST_BYTES_MAX / bytes_max, ..self }
     }
@@ -64,9 +66,9 @@ impl Ingest {
         Self { has_policy_program, ..self }
     }
 
-    /// Waits while too many events are under way. The connection is not read meanwhile, so TCP
-    /// slows the client down. The only event of a connection does not wait: it takes the same
-    /// memory here and in the queue, and in the queue it gets its turn.
+    /// Waits while too many events are in flight. The connection is not read meanwhile, so TCP
+    /// slows the client down. An event does not wait if its connection has no other in flight: it
+    /// takes the same memory here as in the queue, where it gets a fair turn.
     pub(crate) async fn accept(
         &self,
         conn: &Arc<Conn>,
@@ -95,8 +97,8 @@ impl Ingest {
         (event.record().len() * self.byte_cost).clamp(self.cost_bytes_min, INGEST_BYTES_MAX)
     }
 
-    /// The least that an event takes of its connection's share. Duplicates gain little from large
-    /// batches, and on a cold store each costs enough for a burst of them to delay other publishers.
+    /// The minimum that an event counts toward its connection's share. Duplicates gain little from
+    /// large batches, and on a cold store a burst of them would delay other publishers.
     fn share_bytes_min(&self, conn: &Conn) -> usize {
         let is_rebroadcast = conn.duplicates.expects_duplicates() && self.preloader.cache.is_cold();
         if is_rebroadcast {
@@ -111,8 +113,8 @@ impl Ingest {
         submission
     }
 
-    /// A backlog at the policy program can hold all permits for minutes. So an event also gets in when
-    /// the earlier ones of its connection are answered.
+    /// A backlog at the write policy plugin can hold all permits for minutes. An event therefore
+    /// also proceeds as soon as its connection's earlier events have been answered.
     async fn either_permit(
         &self,
         conn: &Conn,
@@ -132,9 +134,9 @@ impl Ingest {
         }
     }
 
-    /// Queues events of a mirror, once there is room for them. A batch with more bytes than may be under
-    /// way enters in parts, so only then are some events queued if the future is dropped. A part counts
-    /// for at most half of the bound, so that it never waits for an empty queue.
+    /// Queues a mirror's events once there is capacity. A large batch is queued in parts, so
+    /// dropping the future can leave it partly queued. A part counts for at most half of the byte
+    /// limit, so that it never has to wait for an empty queue.
     pub(crate) async fn submit_mirrored(
         &self,
         mut events: Vec<Event>,
@@ -165,7 +167,7 @@ impl Ingest {
         outcomes
     }
 
-    /// How many of these events it takes to fill half of the bound on bytes.
+    /// How many of these events it takes to fill half of the byte limit.
     fn part_len(&self, events: &[Event]) -> usize {
         let mut bytes = 0;
         let fills = |event: &Event| {
@@ -195,14 +197,14 @@ impl Ingest {
         drop(self.preloader.queue.admission.lock());
     }
 
-    /// Waits until no event is under way. New events wait until the permits are dropped.
+    /// Waits until no event is in flight. New events wait until the permits are dropped.
     pub(crate) async fn idle(&self) -> Arc<[OwnedSemaphorePermit]> {
         let first = acquire(&self.first_permits, FIRST_PERMITS as usize).await;
         [first, acquire(&self.permits, INGEST_BYTES_MAX).await].into()
     }
 }
 
-/// More than there can be connections.
+/// Exceeds any possible number of connections.
 const FIRST_PERMITS: u32 = 1 << 24;
 
 pub(super) async fn acquire(semaphore: &Arc<Semaphore>, permits: usize) -> OwnedSemaphorePermit {

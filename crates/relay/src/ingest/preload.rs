@@ -1,13 +1,20 @@
-//! Waits for the disk on behalf of the verifiers, the admitter and the committer, which all senders share.
+//! Waits for the disk on behalf of the verifiers, the admitter and the committer, which all senders
+//! share.
 //!
-//! While the store is not in memory, events pass through here before they enter the queue. Many threads
-//! make the lookups that the later stages will repeat, so the waits overlap, and a sender whose events
-//! need the disk delays only itself. Otherwise events go straight to the queue.
+//! The store is memory-mapped, so a thread that touches an uncached page blocks until the disk has
+//! delivered it. To overlap these waits, a pool of threads looks up each incoming event's stored
+//! copy, tombstones, previous version and deletion targets before the event is queued. A sender
+//! whose events need the disk then delays only itself.
 //!
 //! ```text
 //! Ingest --> a lane for each sender --> preload threads --> Queue
 //!    +------------ while the store is in memory --------------^
 //! ```
+//!
+//! Senders with a backlog share twelve low-priority threads, and the other eight stay free for
+//! everyone else. Each sender's events keep their order. Preloading is always on if the store is
+//! larger than half of the available memory. Otherwise it runs after a start or a wait for the
+//! disk, until 4,096 events have passed without another wait.
 
 mod lanes;
 mod store_cache;
@@ -30,7 +37,7 @@ pub(crate) struct Preloader {
     pub(super) queue: Arc<Queue>,
     pub(super) cache: StoreCache,
     state: Mutex<State>,
-    /// By [`Pool`]: it has work, or the preloader was closed.
+    /// One per [`Pool`], signalled when that pool has work or the preloader is closed.
     changed: [Condvar; 2],
 }
 
@@ -51,7 +58,7 @@ impl Preloader {
     pub(super) fn push(&self, submissions: Vec<Submission>) {
         let Some(sender) = submissions.first().map(|first| first.origin.sender()) else { return };
         let mut state = self.state.lock();
-        // Events must not overtake earlier ones of their sender.
+        // An event must not overtake its sender's earlier events.
         if state.lanes.contains(&sender) || (self.cache.is_cold() && !state.is_closed) {
             state.lanes.push(sender, submissions);
             self.wake(&state);
@@ -75,13 +82,13 @@ impl Preloader {
             };
             self.wake(&state);
             MutexGuard::unlocked(&mut state, || self.preload(store, &chunk.items));
-            // Under the lock, which keeps the chunks of a sender in order.
+            // Pushing under the lock keeps a sender's chunks in order.
             self.queue.push(state.lanes.finish(chunk));
         }
         self.flush(&mut state);
     }
 
-    /// Closes the queue too, once it has the events that wait here.
+    /// Stops preloading, and closes the queue once all waiting events have been passed to it.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -89,7 +96,8 @@ impl Preloader {
         self.changed.iter().for_each(|changed| _ = changed.notify_all());
     }
 
-    /// Passes on the waiting events as they are. Whoever passes on the last one closes the queue.
+    /// Queues the waiting events without preloading. The thread that queues the last one closes the
+    /// queue.
     fn flush(&self, state: &mut State) {
         while let Some(chunk) = Pool::ALL.into_iter().find_map(|pool| state.lanes.take(pool)) {
             self.queue.push(state.lanes.finish(chunk));

@@ -1,4 +1,4 @@
-//! The queue between the readers of connections and the verifiers.
+//! The ingest queue, between the connections' readers and the verifiers.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,7 +19,8 @@ use crate::metrics::activity::Receipt;
 
 pub(crate) enum Received {
     Hashed(Event),
-    /// From a client that mostly sends duplicates, or so many events that they are hashed together.
+    /// The id is not checked yet, because the client mostly sends duplicates, or sends enough
+    /// events to hash them in batches.
     Unhashed(UnhashedEvent),
 }
 
@@ -56,7 +57,7 @@ impl Received {
 pub(crate) struct Submission {
     pub(super) origin: Origin,
     pub(super) event: Received,
-    /// In index keys, without the signature.
+    /// The cost of storing the event, in index keys. It excludes signature verification.
     store_cost: usize,
 }
 
@@ -96,7 +97,7 @@ impl Submission {
             && !event.is_expired(now)
     }
 
-    /// In index keys: each takes about a microsecond of the threads that all senders share.
+    /// The total cost, in index keys. A key takes about a microsecond on the shared threads.
     fn cost(&self) -> usize {
         let is_proven = self.origin.signatures().are_proven();
         self.store_cost + if is_proven { 0 } else { UNPROVEN_COST }
@@ -110,13 +111,13 @@ pub(super) fn store_cost(event: EventRef<'_>) -> usize {
 }
 
 /// Events that one connection sent together. Waking a verifier costs more than parsing an event,
-/// and a slice is verified at a fraction of the cost of each alone. So they are queued when the
-/// reader has to wait for anything, or has as many as a slice.
+/// and batch verification is much cheaper per signature. The reader therefore queues its events
+/// only when it has to wait for something, or has a full slice.
 #[derive(Default)]
 pub(crate) struct SubmissionBatch(pub(super) Mutex<Vec<Submission>>);
 
 impl SubmissionBatch {
-    /// True if there are as many as a slice.
+    /// Returns true once the batch fills a slice.
     pub(crate) fn push(&self, submission: Submission) -> bool {
         let mut batch = self.0.lock();
         batch.push(submission);
@@ -124,13 +125,14 @@ impl SubmissionBatch {
     }
 }
 
-/// Senders take turns by the cost of their events. That helps only if events wait here and not in
-/// the inboxes that follow, which are first come, first served. So a slice is handed out only while
-/// the slices before it that are not committed cost less than [`IN_FLIGHT_COST_MAX`]. First turns,
-/// which are cheap, do not wait for that. [`Ingest`](super::Ingest) bounds the queue.
+/// Senders take turns, weighted by the cost of their events. That is fair only if events wait here
+/// rather than in the later inboxes, which are first come, first served. A slice is therefore
+/// handed out only while the uncommitted slices cost less than [`IN_FLIGHT_COST_MAX`]. A sender's
+/// first turn is cheap, and exempt from that limit. [`Ingest`](super::Ingest) limits the queue's
+/// size.
 pub(crate) struct Queue {
     state: Mutex<State>,
-    /// There may be a slice to take.
+    /// Signalled when there may be a slice to take.
     ready: Condvar,
     /// Held by the admitter from reading the policy until the batch is visible.
     pub(super) admission: Mutex<()>,
@@ -140,7 +142,7 @@ pub(crate) struct Queue {
 struct State {
     submissions: FairQueue<SenderId, Submission>,
     in_flight_cost: usize,
-    /// Verifiers that work on a slice.
+    /// The number of verifiers that are working on a slice.
     busy: usize,
     next_slice: u64,
     closed: bool,
@@ -159,8 +161,8 @@ impl State {
         has_room && !self.submissions.is_empty()
     }
 
-    /// A few events wait for a busy verifier: they would be admitted after its slice in any case, and
-    /// signatures cost less in a larger batch.
+    /// Whether to wake another verifier. A few events are better left for a busy one: they would be
+    /// admitted after its slice anyway, and signatures cost less in a larger batch.
     fn needs_verifier(&self) -> bool {
         let is_worth_it = if self.is_bulk {
             self.in_flight_cost == 0 || self.submissions.len() >= BULK_SLICE_EVENTS
@@ -170,8 +172,8 @@ impl State {
         self.has_slice() && (is_worth_it || self.closed)
     }
 
-    /// Takes turns until there are enough events; possibly none, if all turns were first ones of
-    /// senders whose events cost more than one turn.
+    /// Gives senders their turns until the slice is full. The slice can be empty, if only first
+    /// turns were allowed and each sender's next event costs more than one turn.
     fn take_slice(&mut self, events_max: usize) -> (Vec<Submission>, usize) {
         let (mut submissions, mut cost) = (Vec::new(), 0);
         let cost_max = VERIFY_SLICE_COST_MAX * self.cost_factor();
@@ -185,7 +187,7 @@ impl State {
 }
 
 pub(super) struct Slice {
-    /// Its place in the order.
+    /// The slice's position in the admission order.
     pub(super) number: u64,
     pub(super) submissions: Vec<Submission>,
     pub(super) in_flight: Arc<InFlight>,
@@ -230,8 +232,8 @@ impl Queue {
         }
     }
 
-    /// A queue for a process without clients. While earlier events are not committed, later ones wait
-    /// until they fill a large slice: verifying, admitting and committing all cost less then.
+    /// A queue for a process without clients. While earlier events are uncommitted, later ones wait
+    /// until they fill a large slice, which is cheaper to verify, admit and commit.
     pub(crate) fn for_bulk(verifiers: usize) -> Self {
         let mut queue = Self::new(verifiers);
         queue.state.get_mut().is_bulk = true;
@@ -256,8 +258,8 @@ impl Queue {
         self.state.lock().busy -= 1;
     }
 
-    /// Waits for events and takes all, or a share if there are many; `None` once the queue is
-    /// closed and empty.
+    /// Waits for events, and takes all of them, or one verifier's share if there are many. Returns
+    /// `None` once the queue is closed and empty.
     pub(super) fn take(self: &Arc<Self>) -> Option<Slice> {
         let mut state = self.state.lock();
         let (submissions, cost) = loop {
@@ -294,7 +296,7 @@ impl Queue {
         self.state.lock().submissions.is_empty()
     }
 
-    /// Ends the verifiers when the queue is empty.
+    /// Makes the verifiers exit once the queue is empty.
     pub(crate) fn close(&self) {
         self.state.lock().closed = true;
         self.ready.notify_all();
@@ -311,7 +313,7 @@ pub(super) mod tests {
     use crate::conn::Conn;
     use crate::limits::PROVEN_SIGNATURES;
 
-    /// Unsigned events with so many tags that filters can find.
+    /// Unsigned events, each with `tags` indexed tags.
     pub(in crate::ingest) fn submissions(
         conn: &Arc<Conn>,
         events: usize,

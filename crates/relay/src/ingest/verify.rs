@@ -1,5 +1,9 @@
-//! The verifier threads find stored duplicates, check the ids that readers have left to them, and verify
-//! signatures.
+//! The verifier threads drop duplicates, check any deferred ids, and verify signatures in batches.
+//!
+//! In a store that is larger than half of the available memory, duplicates are recognised without
+//! reading the stored event. The relay hashes the incoming event and looks up its id in the index,
+//! which holds 112 bits of it. That is too many to match someone else's id; an author who finds two
+//! colliding events of their own only loses the second.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,14 +22,14 @@ use crate::system::clock;
 
 pub(super) enum Checked {
     Valid(Verified<Event>),
-    /// The store had it when the count of deletions was this.
+    /// A duplicate. `deletions` is the value of [`Verifiers::deletions`] before the lookup.
     Known {
         deletions: u64,
     },
     Refused(Outcome),
 }
 
-/// A slice of the queue, with its place in the order.
+/// A verified slice, with its position in the admission order.
 pub(crate) struct CheckedSlice {
     pub(super) number: u64,
     pub(super) events: Vec<(Origin, Checked)>,
@@ -36,13 +40,14 @@ pub(crate) struct Verifiers {
     pub(crate) preloader: Arc<Preloader>,
     pub(crate) store: Store,
     pub(crate) verifier: Verifier,
-    /// Deletions admitted so far: after one a known event may be gone.
+    /// Incremented whenever events may have been removed, so that the admitter knows when to look a
+    /// duplicate up again.
     pub(crate) deletions: AtomicU64,
 }
 
 impl Verifiers {
-    /// Runs one verifier until the queue is closed and empty. `next` is the admitter, or the policy
-    /// program's thread before it.
+    /// Runs one verifier until the queue is closed and empty. `next` is the inbox of the plugin
+    /// thread if there is one, or else of the admitter.
     pub(crate) fn run(&self, next: &Sender<AdmitterIn>) {
         while let Some(slice) = self.queue.take() {
             if next.send(AdmitterIn::Checked(self.check(slice))).is_err() {
@@ -52,7 +57,7 @@ impl Verifiers {
         }
     }
 
-    /// Finds duplicates before their signatures cost anything.
+    /// Looks for duplicates first, so that their signatures need not be verified.
     fn check(&self, slice: Slice) -> CheckedSlice {
         let deletions = self.deletions.load(Ordering::Acquire);
         let mut events = Vec::with_capacity(slice.submissions.len());
@@ -109,11 +114,12 @@ impl Verifiers {
     }
 }
 
-/// What the store has of an event, as far as its sender may know.
+/// The result of looking an event up. It is `Nothing` if the sender must not learn that the event
+/// is stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Found {
     Nothing,
-    /// It is a duplicate if its id is right.
+    /// The claimed id is stored, so the event is a duplicate if that id is correct.
     SameId,
     Duplicate,
 }
@@ -129,8 +135,9 @@ fn compare(submission: &Submission, stored: EventRef<'_>) -> Found {
     }
 }
 
-/// Verifies events, which come with their places in `checked`: those of proven senders in one batch
-/// and all others in another, as a wrong signature makes its batch cost several times as much.
+/// Verifies events, each paired with its index in `checked`. Senders with a record of valid
+/// signatures get a separate batch, because one invalid signature makes a batch several times as
+/// expensive.
 fn verify(
     events: Vec<(usize, Event)>,
     checked: &mut [(Origin, Checked)],

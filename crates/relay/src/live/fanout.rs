@@ -1,10 +1,13 @@
-//! Delivers each admitted event to the matching subscriptions. No threads, no clock.
+//! Delivers each admitted event to the matching subscriptions. It starts no threads and reads no
+//! clock.
 //!
-//! It knows the newest admitted `Seq` (the cursor), keeps a filter index over all subscriptions, and keeps
-//! recent events, for what was admitted between a query's ceiling and its attach.
+//! The fan-out tracks the newest admitted `Seq` (the *cursor*), and keeps a filter index of all
+//! subscriptions. It also buffers recent events, to cover the gap between a query's ceiling and the
+//! moment when its subscription is attached.
 //!
-//! The work for one client is bounded, as all others wait for it. Query workers replay the log for a
-//! subscription that has missed much, or is left when an event has taken too long for its connection.
+//! The work per client is limited, because all other clients wait for it. If a subscription has
+//! missed many events, or an event costs too much for its connection, a query worker replays the
+//! log for it instead.
 //!
 //! ```text
 //!         attach(stored_seq)
@@ -17,9 +20,9 @@
 //!                              +---- too much work ----> HeldBack -----> as after a lag, at a tick
 //! ```
 //!
-//! *Invariant:* a `Live` subscription has been given every matching event up to the cursor. A query
-//! may have seen what the admitter has published and not handed over yet: then its subscription is
-//! ahead of the cursor.
+//! *Invariant:* a `Live` subscription has received every matching event up to the cursor. It can be
+//! ahead of the cursor, because its query may have seen admitted events that have not reached the
+//! fan-out yet.
 
 mod catch_up;
 mod coalesce;
@@ -48,8 +51,8 @@ use crate::live::recent::{RecentEphemerals, RecentEvents};
 use crate::live::subscription::{Broadcast, Subscription};
 use crate::metrics::activity::Receipt;
 
-/// Messages to the fan-out thread. If its inbox is full the sender waits, which is short: the
-/// fan-out itself never waits.
+/// Messages to the fan-out thread. If its inbox is full, the sender waits, but only briefly, since
+/// the fan-out never blocks.
 #[derive(Debug)]
 pub(crate) enum FanoutIn {
     /// From the admitter, in the order of their `Seq`. Receipts are for the metrics.
@@ -62,10 +65,10 @@ pub(crate) enum FanoutIn {
     Attach {
         subscription: Arc<Subscription>,
         stored_seq: Seq,
-        /// The newest ephemeral event at its `REQ`.
+        /// The number of the newest ephemeral event when the `REQ` arrived.
         ephemeral_seq: u64,
     },
-    /// From a query worker: a [`Replay`] came this far.
+    /// From a query worker: a [`Replay`] has reached this `Seq`.
     Replayed { conn: ConnId, key: SubKey, reached: Seq },
     /// From a connection's writer: the outbox was full and has drained.
     Drained(ConnId),
@@ -73,7 +76,8 @@ pub(crate) enum FanoutIn {
     Detach(ConnId, SubKey),
     /// From a connection's writer: the connection is gone.
     Disconnect(ConnId),
-    /// From a resumed reader, behind its attaches: its share of the permits that hold events back.
+    /// From a resumed reader, after its attaches: its share of the permits that hold new events
+    /// back.
     Resumed(Arc<[OwnedSemaphorePermit]>),
     /// Once a second: the time since start.
     Tick(Duration),
@@ -83,21 +87,21 @@ pub(crate) type FanoutSender = mpsc::Sender<FanoutIn>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FanoutBounds {
-    /// Bytes of recent events that are kept, and of events that are matched for subscriptions that
-    /// catch up, for one message.
+    /// The size of the buffer of recent events. It also limits the bytes matched per message for
+    /// subscriptions that are catching up.
     pub(crate) recent_bytes_max: usize,
     /// Events a subscription may be behind the cursor before it is ended.
     pub(crate) lag_events_max: u64,
     /// How long a lagging subscription's outbox may stay full before it is ended.
     pub(crate) lag_max: Duration,
-    /// Deliveries of one message that may be handed to sockets at once.
+    /// How many deliveries per message the fan-out may write directly to sockets.
     pub(crate) at_once_max: usize,
-    /// The limit for the cost of one event for one connection, in [steps](Matcher::steps).
+    /// The most that one event may cost for one connection, in [steps](Matcher::steps).
     pub(crate) steps_max: usize,
 }
 
-/// Work for the query workers: send a subscription what it wants of `(after, through]` by `Seq`,
-/// then answer [`FanoutIn::Replayed`].
+/// Work for the query workers: send a subscription its matches in the `Seq` range `(after,
+/// through]`, then reply with [`FanoutIn::Replayed`].
 #[derive(Debug)]
 pub(crate) struct Replay {
     pub(crate) subscription: Arc<Subscription>,
@@ -105,17 +109,17 @@ pub(crate) struct Replay {
     pub(crate) through: Seq,
 }
 
-/// For the metrics, which say what each is.
+/// Counts for the metrics, which are described in `metrics.rs`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FanoutStats {
     pub(crate) delivered: u64,
-    /// Bytes that went to sockets at once.
+    /// Bytes that the fan-out wrote directly to sockets.
     pub(crate) sent_bytes: u64,
     pub(crate) lagged: u64,
     pub(crate) held_back: u64,
     pub(crate) ended: u64,
     pub(crate) ephemeral_dropped: u64,
-    /// Set when ticks have looked at all subscriptions.
+    /// Set each time that the ticks have checked all subscriptions.
     pub(crate) lag: Option<Lag>,
 }
 
@@ -140,22 +144,23 @@ enum Phase {
 
 struct LiveSubscription {
     subscription: Arc<Subscription>,
-    /// The bytes to read for a byte of an event, at most, to tell whether it is wanted.
+    /// The most passes over an event's bytes that matching it can take.
     walks: usize,
     ephemeral_seq: u64,
     phase: Phase,
-    /// In the index, from the first time that it is live.
+    /// The entry in the filter index, added when the subscription first becomes live.
     handle: Option<Handle>,
 }
 
 impl LiveSubscription {
-    /// Whether it should get this event and has not.
+    /// Whether the subscription has yet to be offered this event.
     fn is_due(&self, order: Order) -> bool {
         match order {
             Order::Stored(seq) => {
                 matches!(self.phase, Phase::Live { stored_seq } if stored_seq < seq)
             }
-            // Each node gets it from the first. A second copy could come after a reload has forgotten it.
+            // Every node gets the event from the node that first received it. A forwarded copy
+            // could arrive after a reload has forgotten its id, and be delivered twice.
             Order::Ephemeral { number, is_from_node } => {
                 self.ephemeral_seq < number
                     && !(is_from_node && self.subscription.conn.login.claims_node())
@@ -173,19 +178,19 @@ enum Order {
 /// The cost of the current event for one connection, over all its subscriptions.
 #[derive(Default)]
 struct EventWork {
-    /// The number of that event since the start.
+    /// The value of `Fanout::events` for that event.
     event: u64,
-    /// Whether its client may read it, once that was asked.
+    /// Whether the client may read the event. `None` until that is first needed.
     may_read: Option<bool>,
     steps_left: usize,
     was_offered: bool,
-    /// The filters that it was matched against.
+    /// How many filters the event was matched against.
     #[cfg(test)]
     matched: usize,
 }
 
 impl EventWork {
-    /// Whether the subscription wants the event; `None` if it takes too long to tell.
+    /// Whether the event matches the subscription. `None` if matching would exceed the budget.
     fn is_wanted(
         &mut self,
         matcher: &Matcher<'_>,
@@ -223,7 +228,7 @@ pub(crate) struct Fanout {
     /// Connections that are gone and still have subscriptions here. The caller takes them, and
     /// repeats their [`FanoutIn::Disconnect`].
     pub(crate) leaving: Vec<ConnId>,
-    /// For the caller to take.
+    /// Counts since the caller last took them.
     pub(crate) stats: FanoutStats,
     bounds: FanoutBounds,
     pub(crate) private_kinds: Arc<PrivateKinds>,
@@ -237,17 +242,17 @@ pub(crate) struct Fanout {
     by_key: BTreeMap<(ConnId, SubKey), Slot>,
     /// The subscriptions with a search that may be live.
     searches: BTreeSet<Slot>,
-    /// Of each connection that wanted an event.
+    /// The work done for each connection that an event may have matched.
     work: HashMap<ConnId, EventWork, FxBuildHasher>,
     /// Events since the start.
     events: u64,
     recent: RecentEvents,
     ephemerals: RecentEphemerals,
-    /// Where the next tick begins to look.
+    /// The slot that the next tick checks first.
     next_look: usize,
-    /// Of the subscriptions before `next_look`.
+    /// The lag of the subscriptions before `next_look`.
     lag: Lag,
-    /// How many deliveries of this message may still go to sockets at once.
+    /// How many more deliveries of this message may be written directly to sockets.
     at_once_left: usize,
     /// How many bytes of events may still be matched for this message, for searches and for
     /// subscriptions that catch up.
@@ -311,8 +316,8 @@ impl Fanout {
         }
     }
 
-    /// `has_event` tells whether an event waits behind this message, which can become true meanwhile.
-    /// [`Self::write_deferred`] must follow.
+    /// `has_event` tells whether an event is queued behind this message, which can become true
+    /// during the call. [`Self::write_deferred`] must follow.
     pub(crate) fn handle(&mut self, input: FanoutIn, mut has_event: impl FnMut() -> bool) {
         self.at_once_left = if has_event() { 0 } else { self.bounds.at_once_max };
         self.walk_left = self.bounds.recent_bytes_max;
@@ -407,7 +412,7 @@ impl Fanout {
                     } else if coalescer.senders.is_some() && receivers > bounds.at_once_max {
                         Flush::Deferred
                     } else {
-                        // The socket takes further copies together.
+                        // The connection's writer sends any further copies in one write.
                         Flush::ByWriter
                     };
                     let offer = live.subscription.offer_broadcast(&broadcast, flush);
@@ -424,7 +429,7 @@ impl Fanout {
                 (Some(Offer::NeedsFlush), _) => {
                     stats.delivered += 1;
                     coalescer.deferred.push_back(Arc::clone(&live.subscription.conn));
-                    // The senders begin while further receivers are found.
+                    // Let the sender threads start while more recipients are being found.
                     if receivers > PROMPT_RECEIVERS
                         && coalescer.has_group()
                         && !coalescer.should_wait(&mut has_event)
@@ -454,8 +459,9 @@ impl Fanout {
         }
     }
 
-    /// Whether to tokenise an event. Texts can be stored a hundred times as fast as that, so beyond a
-    /// budget all searches are held back and left to the query workers.
+    /// Whether to tokenise an event. Text can be stored a hundred times faster than it is
+    /// tokenised, so once the budget is spent, all searches are held back and left to the query
+    /// workers.
     fn pay_for_text(&mut self, event: &Event, order: Order) -> bool {
         if !Document::new(event.view(), &self.search_kinds).has_searched_kind() {
             return false;
@@ -481,7 +487,8 @@ impl Fanout {
         self.slots[slot as usize].as_ref().expect("a known slot is filled")
     }
 
-    /// Removes the subscriptions of a connection, or a part of them if they have long lists.
+    /// Removes a connection's subscriptions, or only some of them if their filters have many
+    /// values.
     fn disconnect(&mut self, conn: ConnId) {
         let mut entries = 0;
         for slot in self.slots_of(conn) {

@@ -22,7 +22,7 @@ use crate::limits::SMALL_QUERY_WALKS_MAX;
 use crate::live::fanout::{FanoutIn, Replay};
 use crate::live::subscription::{Subscription, parsed_filter_bytes};
 
-/// A subscription with three usual filters, or with ten keys.
+/// The size of a subscription with three typical filters, or with ten keys.
 const LIGHT_REQUEST_BYTES_MAX: usize = 2 << 10;
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) enum JobStatus {
     More,
     /// There is more to do, and the outbox is full.
     Parked,
-    /// The fan-out gets this message.
+    /// The job has finished. Any message is for the fan-out.
     Done(Option<FanoutIn>),
 }
 
@@ -46,20 +46,20 @@ pub(crate) enum Job {
     Count(Count),
     /// Sends the events that a subscription missed since its query or while it lagged.
     Replay(Replay),
-    /// Sends the private events that a subscription was refused before a login.
+    /// Sends the private events that were withheld from a subscription before authentication.
     Withheld(Box<WithheldJob>),
     Reconcile(ReconcileJob),
 }
 
-/// The stored events for a `REQ`, then `EOSE`, then the attach to the live feed.
+/// Sends the stored events for a `REQ` and `EOSE`, then attaches the subscription to the fan-out.
 pub(crate) struct Query {
     pub(super) received: Instant,
     subscription: Arc<Subscription>,
-    /// A login while it runs does not change it.
+    /// Fixed when the query starts, even if the client authenticates while it runs.
     viewer: Arc<Viewer>,
-    /// The newest ephemeral event at its `REQ`.
+    /// The number of the newest ephemeral event when the `REQ` arrived.
     ephemeral_seq: u64,
-    /// Made in the first slice: what is admitted before that is part of the stored events.
+    /// Created in the first slice, so anything admitted before then counts as a stored event.
     scan: Option<StoredScan>,
     is_large: bool,
     work: Duration,
@@ -77,9 +77,9 @@ pub(crate) struct Count {
     sub: SubId,
     filters: Arc<[Filter]>,
     viewer: Arc<Viewer>,
-    /// Made in the first slice.
+    /// Created in the first slice.
     stored: Option<StoredCount>,
-    /// The memory of the filters, which its connection counts.
+    /// The memory used by the filters, which is charged to the connection.
     request_bytes: usize,
     is_large: bool,
     work: Duration,
@@ -118,7 +118,7 @@ impl Job {
         })
     }
 
-    /// The memory of the request that it answers.
+    /// The memory used by the job's request.
     pub(super) fn request_bytes(&self) -> usize {
         match self {
             Self::Query(query) => query.subscription.memory_bytes(),
@@ -129,7 +129,7 @@ impl Job {
         }
     }
 
-    /// The memory that it holds between two slices, beside that of its request.
+    /// The memory that the job holds between slices, in addition to its request.
     pub(super) fn scan_bytes(&self) -> usize {
         match self {
             Self::Query(query) => match &query.scan {
@@ -152,7 +152,7 @@ impl Job {
         !is_search && self.request_bytes() <= LIGHT_REQUEST_BYTES_MAX
     }
 
-    /// The message that asks for this job again, unless the job belongs to a subscription.
+    /// The client message that would restart this job. `None` if the job belongs to a subscription.
     pub(super) fn request(&self) -> Option<String> {
         match self {
             Self::Query(_) | Self::Replay(_) | Self::Withheld(_) => None,
@@ -161,7 +161,8 @@ impl Job {
         }
     }
 
-    /// Adds the time of a slice to that of its request. `None` for a job that no message has asked for.
+    /// Adds a slice's duration to the request's total. `None` for a job that the client did not
+    /// request.
     pub(super) fn add_work(&mut self, time: Duration) -> Option<RequestWork<'_>> {
         let (verb, filters, work) = match self {
             Self::Query(query) => ("REQ", &*query.subscription.filters, &mut query.work),
@@ -188,7 +189,7 @@ impl Job {
         }
     }
 
-    /// Whether the work before its first look at the clock is small.
+    /// Whether the job does little work before it first checks its time budget.
     pub(super) fn begins_quickly(&self) -> bool {
         match self {
             Self::Query(query) => !query.is_large && query.subscription.search.is_none(),
@@ -217,14 +218,14 @@ impl Job {
         }
     }
 
-    /// Runs one slice. No slice adds events to a full outbox: a reconciliation looks for room itself, and a
-    /// count is a reply, for which the reader waits.
+    /// Runs one slice. A subscription's job is parked while the outbox is full. A reconciliation
+    /// checks the outbox itself, and a count sends only one reply.
     pub(crate) fn run(&mut self, context: &mut QueryContext, now: Timestamp) -> JobStatus {
         if let Some(subscription) = self.subscription() {
             if !subscription.is_active() {
                 return JobStatus::Done(None);
             }
-            // A parked search would keep old files of the index on the disk.
+            // A parked search would keep obsolete index files on disk.
             if !self.is_searching() && !subscription.conn.outbox.has_results_room() {
                 return JobStatus::Parked;
             }
@@ -281,7 +282,7 @@ impl Query {
             })
         })?;
         let ScanState::Done { complete } = state else {
-            // A parked search would keep old files of the index on the disk.
+            // A parked search would keep obsolete index files on disk.
             if subscription.search.is_some() && frames.is_empty() {
                 return Ok(JobStatus::More);
             }
@@ -312,7 +313,7 @@ impl Count {
         if conn.outbox.is_closing() {
             return JobStatus::Done(None);
         }
-        // A client can keep a count waiting until it is no member any more.
+        // The client may have lost its membership while the count was waiting.
         if let Err(reason) = conn.login.check_reader() {
             conn.outbox.reply(&RelayMsg::Closed(sub.as_str(), reason));
             return JobStatus::Done(None);
@@ -347,7 +348,7 @@ fn replay_slice(
             && subscription.conn.login.may_follow(Some(seq), event, None)
     };
     let slice_bytes = subscription.conn.outbox.slice_bytes();
-    // The store looks at the clock too rarely for events that are tokenised.
+    // Tokenising is slow, so the store's own checks of the time budget are too infrequent.
     let search_start = subscription.search.is_some().then(Instant::now);
     let reached = store.read_log(*after, *through, *budget, &mut |seq, event| {
         if is_wanted(seq, event) {
@@ -356,7 +357,7 @@ fn replay_slice(
         frames.len() < slice_bytes
             && search_start.is_none_or(|start| start.elapsed() < budget.time_max)
     })?;
-    // The log can end before `through`: a failed commit took back what had been fanned out.
+    // The log can end before `through` if a failed commit rolled back delivered events.
     let is_through = reached >= *through || reached == *after;
     *after = reached;
     subscription.set_position(reached);
@@ -369,7 +370,7 @@ fn replay_slice(
     Ok(JobStatus::Done(replayed))
 }
 
-/// Whether a scan may hold many walks: one for each value.
+/// Whether the scan may need many index walks. It needs one per filter value.
 fn is_large(filters: &[Filter]) -> bool {
     let walks = |filter: &Filter| filter.value_count().max(1);
     filters.iter().map(walks).sum::<usize>() > SMALL_QUERY_WALKS_MAX

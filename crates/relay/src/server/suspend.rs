@@ -1,10 +1,41 @@
-//! Stops a relay and keeps its connections, so that another relay can continue them.
+//! Suspends a relay's connections, so that another instance can resume them.
+//!
+//! # Hot reload and zero-downtime upgrades
+//!
+//! No component changes its settings while it is running. Instead, `service.rs` replaces the entire
+//! relay instance while keeping the sockets open:
+//!
+//! 1. **Validate** (`service/setup.rs`). While still serving clients, read every configuration file
+//!    and test-run the write policy plugins. In an upgrade, the new process also rejects a store
+//!    that has a different format.
+//! 2. **Suspend**. Stop reading, acknowledge the events that have been read, and stop all threads.
+//!    Events still waiting for the plugin are turned back into unread input
+//!    (`ingest/plugin/recall.rs`). Each connection is reduced to its socket plus plain data: its
+//!    authenticated keys, its open requests with their `Seq`, and any unprocessed or unsent bytes.
+//! 3. **Open** a new instance with the new configuration. In an upgrade, the new process does this
+//!    (`service/handover.rs`). If that fails, the old process reopens an instance with the
+//!    configuration, keys and bans that it still has in memory.
+//! 4. **Resume** (`client/suspend.rs`). Replay the open requests through a new session, and
+//!    reattach each subscription at its `Seq`. New events wait until all subscriptions are
+//!    attached.
+//!
+//! Mirrors configured with `[[mirror]]` have their own runtime, and keep running during a reload
+//! (`mirrors/set.rs`). They continue to read the store, and anything they submit waits for the new
+//! instance (`mirrors/link.rs`). The channels that notify them of new events are handed from the
+//! old instance to the new one. A mirror is restarted if its configuration table or its key has
+//! changed (`mirrors/setup.rs`). If the store has to be reopened, all mirrors are stopped first,
+//! because a process can't open the same LMDB database twice.
+//!
+//! As a result, a new setting is reloadable without any extra code, but new per-connection state
+//! must be added to `ConnState`.
+//!
+//! # The order of suspension
 //!
 //! 1. Readers stop between two messages.
-//! 2. Events that were read are committed and answered, or recalled from the plugin's queue. Queries get a
-//!    moment to finish.
-//! 3. Writers stop, even within a frame, and the threads end.
-//! 4. Nothing changes any more. Each connection becomes its socket and a [`ConnState`].
+//! 2. Events that were read are committed and answered, or recalled from the plugin's queue.
+//!    Queries get a moment to finish.
+//! 3. Writers stop, even in the middle of a frame, and the threads exit.
+//! 4. Now that nothing can change, each connection is reduced to its socket and a [`ConnState`].
 
 use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
@@ -35,13 +66,13 @@ pub(crate) struct SuspendedConn {
     pub(crate) state: ConnState,
 }
 
-/// In an upgrade another version of the program reads this: give new fields a default.
+/// A suspended connection. In an upgrade, another version reads this, so give new fields a default.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ConnState {
     address: IpAddr,
     #[serde(default)]
     headers: AppHeaders,
-    /// As an offer in the handshake.
+    /// The negotiated compression, in the syntax of a handshake offer.
     compression: Option<String>,
     login: LoginState,
     since: u64,
@@ -51,38 +82,39 @@ pub(crate) struct ConnState {
     queries: u64,
     received_bytes: u64,
     sent_bytes: u64,
-    /// Frames for the client, of which the first may be sent in part.
+    /// Frames for the client. The first may have been partly sent.
     #[serde(with = "faster_hex")]
     unsent: Vec<u8>,
     pub(crate) input: PendingInput,
 }
 
-/// What a reader handles before it reads from its socket.
+/// The input that a resumed reader handles before it reads from its socket.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct PendingInput {
     pub(crate) requests: Vec<OpenRequest>,
-    /// All permits of the ingest queue, shared by the resumed connections. If events came before the
-    /// subscriptions are attached, each of thousands would have to replay the log.
+    /// All of the ingest queue's permits, shared by the resumed connections. If events were
+    /// admitted before the subscriptions are attached, thousands of them would each have to replay
+    /// the log.
     #[serde(skip)]
     pub(crate) ingest_permits: Option<Arc<[OwnedSemaphorePermit]>>,
-    /// Frames from the client, of which the last may be cut.
+    /// Frames from the client. The last may be incomplete.
     #[serde(with = "faster_hex")]
     pub(crate) unread: Vec<u8>,
 }
 
-/// A request that is not finished, as a client would send it. So the limits and rules of the relay
-/// that resumes it apply.
+/// An unfinished request, saved as the client would send it, so that the new instance applies its
+/// own limits and rules.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct OpenRequest {
     pub(crate) text: String,
-    /// For a `REQ` that has its `EOSE`: the `Seq` up to which it has all events.
+    /// For a `REQ` past its `EOSE`: the `Seq` up to which all events have been sent.
     pub(crate) position: Option<u64>,
-    /// For such a `REQ`: the logins whose earlier events it has.
+    /// For a `REQ` past its `EOSE`: the authenticated keys whose withheld events have been sent.
     #[serde(default)]
     pub(crate) answered: Option<Answered>,
 }
 
-/// What a reader holds when it stops.
+/// The state that a reader leaves behind when it stops.
 pub(crate) struct StoppedReader {
     pub(crate) unread: Vec<u8>,
     pub(crate) subscriptions: Vec<Arc<Subscription>>,
@@ -142,7 +174,7 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 impl StoppedConn {
-    /// `None` if the relay has closed it meanwhile.
+    /// Returns `None` if the relay has closed the connection in the meantime.
     fn save(self, scheduler: &QueryScheduler, recall: &Recall) -> Option<SuspendedConn> {
         let Self { conn, socket, reader, frames } = self;
         let mut requests = Vec::new();

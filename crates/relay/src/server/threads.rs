@@ -6,7 +6,7 @@
 //! http::accept -> http::routes
 //!   -> client::write
 //!      client::dispatch - preload - Queue -> verifier x cores
-//!        |   |                                    | (plugin, if there is a policy program)
+//!        |   |                                    | (plugin, if there is a write policy plugin)
 //!        |   |                                    | AdmitterIn
 //!        |   |                                    v
 //!        |   |           retention, purge --> admitter --CommitterIn--> committer
@@ -20,8 +20,25 @@
 //!                               +-------+---------> Outbox <----------------+
 //! ```
 //!
-//! The indexer and the thread for members have no channel: they read the store. `supervisor` lists the
-//! threads that do not end with a relay.
+//! Each thread's inbox carries a single type, such as `AdmitterIn`, `CommitterIn` or `FanoutIn`.
+//! The indexer and the members thread have no inbox, and read the store instead. `supervisor` lists
+//! the threads that outlive a reload.
+//!
+//! | thread | count | waits for |
+//! |---|---|---|
+//! | tokio workers | one per core | sockets. They also run the first slice of small queries and reconciliations |
+//! | preload | 20 | the disk, on behalf of incoming events |
+//! | verifier | one per core | queued events |
+//! | plugin | 1 for `policy.plugin`, and 1 per `down_plugin` | verified events, and the plugin's responses |
+//! | admitter | 1 | verified events |
+//! | committer | 1 | admitted events, and the disk |
+//! | fan-out | 1 | admitted events, and subscriptions that start or end |
+//! | sender | one fewer than the number of cores | connections that have live events to write. One more sender becomes active for every 256 waiting connections |
+//! | query workers | one per core | queries, counts, replays and reconciliations, one slice at a time |
+//! | members | 1, with `policy.follows_of` | its next check of the contact lists |
+//! | indexer | 1 if search is enabled, or up to 4 for a backlog; tantivy starts 3 more | its next commit |
+//! | retention | 1, if there are retention rules or members | its next pass, and newly stored events from non-members |
+//! | purge | 1 | bans whose events need to be removed |
 
 use std::cell::RefCell;
 use std::io;
@@ -71,14 +88,14 @@ pub(super) struct Threads {
     pub(super) daily_quota: Option<Arc<DailyQuota>>,
     pub(super) clock: DeletionClock,
     pub(super) start_retention: Sender<()>,
-    /// The two threads return these when they end.
+    /// The admitter and committer threads return their halves of the store here when they exit.
     writers: (Receiver<Admitter>, Receiver<Committer>),
     /// Dropped last, since it waits for threads that the senders above keep running.
     supervisor: Supervisor,
 }
 
-/// Starts the stages from the last to the first, so that each gets the inbox of the next. After an
-/// error no thread is left.
+/// Starts the stages from last to first, so that each gets the next stage's inbox. No thread is
+/// left running after an error.
 pub(super) fn start(
     config: &Config,
     role: Role,
@@ -158,7 +175,7 @@ impl Threads {
     /// [`Self::stop`] must not wait for that thread, which ends when the state is dropped.
     pub(super) fn detach_fanout_if_shared(&mut self) {
         let start = Instant::now();
-        // The relay's own tasks may need a moment to let go.
+        // The relay's own tasks may need a moment to drop their references.
         while Arc::strong_count(&self.app) > 1 {
             if start.elapsed() >= STOP_SHARED_STATE_MAX {
                 tracing::warn!("the relay's state is still in use, and keeps the store open");
@@ -168,7 +185,7 @@ impl Threads {
         }
     }
 
-    /// Waits for the end of all threads. Returns the store, unless it has failed.
+    /// Joins all threads. Returns the store, unless it has failed.
     pub(super) fn stop(self) -> Option<OpenStore> {
         let Self { app, admitter, remover, start_retention, writers, supervisor, .. } = self;
         let store = app.store.clone();
@@ -186,7 +203,8 @@ fn ingest_queue(role: Role, store: &Store, verifiers: usize) -> Arc<Queue> {
     Arc::new(if is_bulk { Queue::for_bulk(verifiers) } else { Queue::new(verifiers) })
 }
 
-/// A command may have made room while no relay ran. No client or mirror must meet the floor then.
+/// A command may have freed space while the relay was stopped. Lifts the retention floor in that
+/// case, before it can reject anyone's events.
 fn lift_outdated_floor(app: &AppState) -> anyhow::Result<()> {
     let rules = Arc::clone(&app.policy.current().rules);
     if retention_floor::is_outdated(&app.store, &rules.retention).context("read the store")? {
@@ -196,11 +214,11 @@ fn lift_outdated_floor(app: &AppState) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The parts of the admitter and of retention in the quota for non-members; `None` if the relay is open to all.
+/// The admitter's and retention's halves of the non-member quota. `None` if anyone may write.
 fn stranger_quota(app: &AppState) -> anyhow::Result<Option<(Screen, StrangerList)>> {
     let policy = app.policy.current();
     let Some(quota) = app.stranger_quota.clone() else { return Ok(None) };
-    // The quota bounds what waits in it.
+    // The quota limits how much can be queued in this channel.
     let (stored, arrivals) = unbounded();
     let list = StrangerList::open(app.store.clone(), &policy, Arc::clone(&quota), arrivals)?;
     let screen = Screen::new(
@@ -213,7 +231,7 @@ fn stranger_quota(app: &AppState) -> anyhow::Result<Option<(Screen, StrangerList
     Ok(Some((screen, list)))
 }
 
-/// Keeps the search index up to date. Returns the index; `None` if nobody searches. It precedes the
+/// Starts the indexer, and returns the index, or `None` if search is off. It starts before the
 /// other stages, since their state holds the index.
 #[cfg(feature = "search")]
 fn start_indexer(
@@ -247,7 +265,8 @@ struct Stages<'a> {
 }
 
 impl Stages<'_> {
-    /// Write events with many receivers to the sockets. `None` if that is left to the fan-out.
+    /// The senders write events with many recipients to the sockets. `None` if the fan-out does
+    /// that itself.
     fn senders(&mut self) -> io::Result<Option<Arc<SendQueue>>> {
         if self.cores == 1 || !self.role.is_relay() {
             return Ok(None);
@@ -255,7 +274,7 @@ impl Stages<'_> {
         let queue = Arc::<SendQueue>::default();
         let closing = Arc::clone(&queue);
         self.supervisor.on_stop(move || closing.close());
-        // The fan-out works beside them.
+        // One core is left for the fan-out.
         for at in 0..self.cores - 1 {
             let queue = Arc::clone(&queue);
             let metrics = Arc::clone(&self.app.metrics);
@@ -266,7 +285,7 @@ impl Stages<'_> {
         Ok(Some(queue))
     }
 
-    /// Gives admitted events to the subscriptions that want them.
+    /// The fan-out delivers admitted events to the matching subscriptions.
     fn fanout(
         &mut self,
         inbox: mpsc::Receiver<FanoutIn>,
@@ -299,7 +318,7 @@ impl Stages<'_> {
         })
     }
 
-    /// Run queries, counts, replays and reconciliation, one slice at a time.
+    /// The query workers run queries, counts, replays and reconciliations, one slice at a time.
     fn query_workers(&mut self) -> io::Result<()> {
         let Self { config, app, .. } = *self;
         let scheduler = Arc::clone(&app.scheduler);
@@ -317,8 +336,8 @@ impl Stages<'_> {
         Ok(())
     }
 
-    /// Writes admitted events to the disk, and answers them. Returns its inbox, and where it puts
-    /// `committer` when it ends.
+    /// The committer writes admitted events to disk, and sends their `OK`. Returns its inbox, and
+    /// the channel on which it gives `committer` back when it exits.
     fn committer(
         &mut self,
         mut committer: Committer,
@@ -338,7 +357,8 @@ impl Stages<'_> {
         Ok((to_committer, returned))
     }
 
-    /// Decides on verified events. Returns its inbox, and where it puts `admitter` when it ends.
+    /// The admitter accepts or rejects verified events. Returns its inbox, and the channel on which
+    /// it gives `admitter` back when it exits.
     fn admitter(
         &mut self,
         admitter: Admitter,
@@ -380,7 +400,8 @@ impl Stages<'_> {
         Ok((to_admitter, returned))
     }
 
-    /// Asks the policy program, if there is one. Returns where verified events go.
+    /// The plugin thread consults the write policy plugin, if there is one. Returns the inbox for
+    /// verified events.
     fn plugin(
         &mut self,
         admitter: Sender<AdmitterIn>,
@@ -403,7 +424,7 @@ impl Stages<'_> {
         Ok(to_plugin)
     }
 
-    /// Take events from the ingest queue, drop duplicates and verify signatures.
+    /// The verifiers take events from the ingest queue, drop duplicates and verify signatures.
     fn verifiers(
         &mut self,
         verifiers: &Arc<Verifiers>,
@@ -419,7 +440,8 @@ impl Stages<'_> {
         Ok(())
     }
 
-    /// Wait for the disk on behalf of incoming events. They are idle while the store is in memory.
+    /// The preloaders wait for the disk on behalf of incoming events. They are idle while the store
+    /// is in memory.
     fn preloaders(&mut self) -> io::Result<()> {
         for pool in Pool::ALL {
             for _ in 0..pool.threads() {
@@ -431,7 +453,7 @@ impl Stages<'_> {
         Ok(())
     }
 
-    /// Follows the contact lists of `policy.follows_of`, if that is set.
+    /// The members thread watches the contact lists of `policy.follows_of`, if that is set.
     fn members(&mut self, contacts: ContactLists) -> io::Result<()> {
         if self.config.policy.follows_of.is_empty() {
             return Ok(());
@@ -442,7 +464,8 @@ impl Stages<'_> {
         self.supervisor.start("members", move || contacts.watch(&store, &policy, &stop))
     }
 
-    /// Removes what the rules of retention and the quota for non-members do not keep. It begins when the result gets a message.
+    /// The retention thread enforces the retention rules and the non-member quota. Send a message
+    /// on the returned channel to start it.
     fn retention(
         &mut self,
         queue: Arc<Queue>,
@@ -453,7 +476,7 @@ impl Stages<'_> {
         grown: Receiver<()>,
     ) -> io::Result<Sender<()>> {
         let Self { config, app, .. } = *self;
-        // Every series exists from the start.
+        // Register the counters now, so that every metric series exists from the start.
         let causes = (0..config.retention.len()).map(Cause::Rule);
         for cause in causes.chain([Cause::Size, Cause::Archive]) {
             _ = cause.counter(&app.metrics);
@@ -481,7 +504,7 @@ impl Stages<'_> {
         Ok(start_retention)
     }
 
-    /// Removes the events that administrators ban.
+    /// The purge thread removes banned events.
     fn purge(
         &mut self,
         admitter: Sender<AdmitterIn>,
@@ -495,7 +518,7 @@ impl Stages<'_> {
         Ok(remover)
     }
 
-    /// A channel that is disconnected at the stop, for a thread that sleeps between its passes.
+    /// A channel that disconnects at shutdown, to wake a thread that sleeps between passes.
     fn stop_signal(&mut self) -> Receiver<()> {
         let (stop, stopped) = bounded(0);
         self.supervisor.on_stop(move || drop(stop));

@@ -1,7 +1,14 @@
-//! Events out of a damaged data file, without LMDB, which trusts what it reads.
+//! Recovers events from a corrupt data file, which could crash LMDB.
 //!
-//! The tree of the log is walked as far as it is sound. For other parts every page of the file is looked at,
-//! as `docs/internals/store-format.md` says. That may bring back events that were removed.
+//! `salvage` doesn't use LMDB at all. It walks the log's B-tree, validating each page as `check`
+//! does. An invalid page means that a range of seqs is missing, so `salvage` searches every page of
+//! the file for records in that range. It looks in the rest of the invalid page, in older copies of
+//! it among the free pages, and in large records whose tree node is gone, where the trailing
+//! checksum shows where the record ends. A record is recovered only if its id, and its checksum if
+//! it has one, are correct. If the last commit's meta page or table list is corrupted, `salvage`
+//! starts from the previous commit.
+//!
+//! The search can bring back events that had been removed.
 
 use std::io;
 use std::ops::{ControlFlow, Range};
@@ -14,8 +21,8 @@ use crate::tables::data_file::{Catalog, DataFile, KeyRange, PageSet, WalkStep, a
 use crate::tables::log::Stored;
 use crate::tables::page::Node;
 
-/// Passes on the events of the store that can still be read, until `give` returns false. True if
-/// nothing of the log is damaged.
+/// Passes each readable event to `give`, until that returns false. Returns true if the log is
+/// intact.
 pub fn salvage(dir: &Path, give: &mut dyn FnMut(EventRef<'_>) -> bool) -> io::Result<bool> {
     let source = Source::new(DataFile::open(dir)?);
     let mut log = LogSalvage::new(&source);
@@ -29,11 +36,11 @@ pub fn salvage(dir: &Path, give: &mut dyn FnMut(EventRef<'_>) -> bool) -> io::Re
     Ok(log.is_whole())
 }
 
-/// A file that may be damaged, and the newest catalog of it that is not.
+/// A file that may be corrupt, and its newest intact table list.
 pub(super) struct Source {
     pub(super) file: DataFile,
     pub(super) catalog: Option<Catalog>,
-    /// The catalog is certainly that of the last commit.
+    /// Whether the catalog is known to belong to the last commit.
     pub(super) is_current: bool,
 }
 
@@ -53,7 +60,7 @@ pub(super) struct LogSalvage<'s> {
     source: &'s Source,
     /// Ranges of seqs whose events were not all found in the tree, in order.
     lost: Vec<Range<u64>>,
-    /// The first pages of long values that the search passes over.
+    /// The first pages of the long values that the search skips.
     pub(super) known_pages: PageSet,
 }
 
@@ -67,7 +74,7 @@ impl<'s> LogSalvage<'s> {
         self.lost.is_empty()
     }
 
-    /// Passes on the events in the sound part of the tree, in the order of the log.
+    /// Passes on the events in the intact part of the tree, in log order.
     pub(super) fn walk<B>(
         &mut self,
         give: &mut dyn FnMut(Seq, EventRef<'_>) -> ControlFlow<B>,
@@ -99,7 +106,7 @@ impl<'s> LogSalvage<'s> {
             }
         })?;
         if self.lost.is_empty() && rows != root.rows {
-            // The catalog leads to a sound page that is not the root.
+            // The catalog points to an intact page that is not the root.
             self.lost.push(0..u64::MAX);
         } else if !is_current && self.lost.last().is_none_or(|last| last.end < u64::MAX) {
             self.lost.push(next_seq..u64::MAX);
@@ -107,7 +114,7 @@ impl<'s> LogSalvage<'s> {
         ControlFlow::Continue(())
     }
 
-    /// Looks at every page for the events that the walk has lost, except those that `was_removed`.
+    /// Searches every page for the events that the walk missed, unless `was_removed` excludes them.
     pub(super) fn search<B>(
         &mut self,
         was_removed: &mut dyn FnMut(Seq) -> bool,
@@ -134,7 +141,7 @@ impl<'s> LogSalvage<'s> {
                 }
             }
         }
-        // Behind the others, so that it is known which long records have a node.
+        // Long records come last, once it is known which of them still have a node.
         for number in 0..file.pages {
             if !self.known_pages.contains(number)
                 && let Some(value) = file.long_record(number)
@@ -146,7 +153,8 @@ impl<'s> LogSalvage<'s> {
         ControlFlow::Continue(())
     }
 
-    /// False if a long value is not the node's own. Another record of the same length would pass for it.
+    /// False if the node's overflow pages have been reused. Another record of the same length would
+    /// be mistaken for its value.
     fn has_own_pages(&self, node: &Node<'_>) -> bool {
         node.long_page().is_none_or(|page| {
             !self.known_pages.contains(page) && self.source.file.long_value_room(page).is_some()
@@ -170,7 +178,7 @@ fn seqs_of(keys: KeyRange<'_>) -> Range<u64> {
     seq(keys.start).unwrap_or(0)..seq(keys.end).unwrap_or(u64::MAX)
 }
 
-/// The event that was written as this value of the log, by this version or an earlier one.
+/// Decodes and verifies a log value, with or without the checksum that older formats lack.
 pub(super) fn sound_event(value: &[u8]) -> Option<EventRef<'_>> {
     let read = |has_checksum| Stored::read(value, has_checksum).and_then(Stored::verified).ok();
     [read(true), read(false)].into_iter().flatten().find(|event| event.check().is_ok())

@@ -1,16 +1,24 @@
-//! Read-ahead that follows a tree instead of the file.
+//! Read-ahead that follows a B-tree instead of the file.
 //!
-//! The kernel can only guess that the next pages of the file are wanted, which stops being true once a
-//! store has reused its pages. The branches of a tree name the leaves that come next, and the leaves name
-//! their long values. So both are requested before a reader gets there, wherever they lie.
+//! A walk over a whole table, as in `export`, `check`, `repair`, `compact` and search indexing,
+//! would otherwise wait for each page in turn. The kernel's read-ahead stops working once page
+//! reuse has scattered the table. But branch pages point to the next leaves, and leaves point to
+//! their long values, so both can be requested before the reader gets there.
 //!
 //! ```text
 //! window n: the reader    window n + 1: its long values are read    window n + 2: its leaves are read
 //! ```
 //!
-//! The pages of a window are requested in file order, and neighbours share a request. Windows grow as
-//! a walk goes on, so that a long walk finds more neighbours. Everything here is a hint: a corrupt page
-//! is skipped.
+//! Each window is requested in file order, and pages that lie close together share a request, so a
+//! sequential table gets large reads and a scattered one gets single pages. The window grows from
+//! 24 to 1,024 leaves as the walk goes on. Only a few milliseconds of disk time are in flight, so
+//! that queries are not stuck behind them. All requests are hints, and a corrupt page is skipped.
+//!
+//! # Batch prefetch
+//!
+//! Long queries, removals, expiry and tombstone collection know which events they will read next.
+//! They request the pages of a few hundred events together, one B-tree level at a time. Queries
+//! only do so while recent reads have been slow (`tables/residency.rs`).
 
 mod batch;
 mod requests;
@@ -49,7 +57,7 @@ pub(crate) struct Subtree {
 }
 
 impl Subtree {
-    /// False for an empty tree, and for a corrupt description.
+    /// False for an empty tree, and for a corrupt page number or depth.
     fn is_plausible(self) -> bool {
         (1..=DEPTH_MAX).contains(&self.depth) && self.page <= PAGE_NUMBER_MAX
     }
@@ -60,14 +68,14 @@ pub(crate) struct ReadAhead<'p> {
     pages: Box<dyn Pages + 'p>,
     /// The walk begins after this key.
     after: &'p [u8],
-    /// The rest of the tree. The next part is the last.
+    /// The rest of the tree, as a stack.
     unvisited: Vec<Subtree>,
     /// Leaves that are planned or requested, and that belong to no window yet.
     leaves: VecDeque<u64>,
     requests: Requests,
     /// The window after the reader's. `None` before the first row.
     next: Option<Window>,
-    /// The rows of the reader's window that it has not reached.
+    /// The number of rows left in the reader's window.
     rows_left: usize,
     /// The planned bursts are spread evenly over the reader's window.
     rows_per_burst: usize,
@@ -184,7 +192,7 @@ fn child_with(children: &[Node<'_>], key: &[u8]) -> usize {
     children.get(1..).map_or(0, |later| later.partition_point(|child| child.key <= key))
 }
 
-/// None unless the page has this number and these flags.
+/// The page's nodes, or none if the page does not have this number and these flags.
 fn nodes(page: &[u8], number: u64, flags: u16) -> impl Iterator<Item = Node<'_>> {
     let is_expected = u64_at(page, 0) == Some(number) && u16_at(page, 10) == Some(flags);
     let end = u16_at(page, 12).filter(|_| is_expected).map_or(0, usize::from);

@@ -1,9 +1,13 @@
 //! How writes resume after a failed commit.
 //!
-//! The committer takes back everything that is not on disk, and the store refuses writes. The next
-//! call of the admitter tries a small commit, once a second at most; when that works, writes are
-//! taken again. Batches that were admitted before the failure and reach the committer later are
-//! lost too: they carry an older [`Rollback::count`](crate::head::Rollback).
+//! The failed commit's batches, and everything else admitted up to that point, are dropped from the
+//! head, so readers see only durable data. The admitter rejects events until a small trial commit
+//! succeeds, which it attempts at most once per second. Batches that were admitted before the
+//! failure but reach the committer later are dropped too: they carry an older
+//! [`Rollback::count`](crate::head::Rollback).
+//!
+//! If LMDB fails to write its meta page, the store rejects all operations, including reads, until
+//! it is closed and reopened (`Store::must_reopen`).
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -17,15 +21,15 @@ use crate::limits::RETRY_INTERVAL;
 use crate::tables::meta::{self, Meta};
 use crate::{Inner, Store};
 
-/// Why the store refuses writes.
+/// Why the store rejects writes.
 pub(crate) struct Failure {
     reason: String,
-    /// LMDB refuses everything, reads too, until it is closed and opened again.
+    /// LMDB rejects all operations, including reads, until it is reopened.
     must_reopen: bool,
 }
 
 impl Inner {
-    /// Refuses writes from here on.
+    /// Rejects writes from now on.
     pub(super) fn fail(&self, reason: String) {
         // LMDB gives up when it cannot write its meta page.
         let must_reopen =
@@ -46,8 +50,8 @@ impl Inner {
 }
 
 impl Admitter {
-    /// Comes before each change. After a failed commit it refuses until writes work again, and
-    /// forgets what was taken back.
+    /// Call this before each change. After a failed commit, it fails until writes work again, and
+    /// then discards the state that was rolled back.
     pub(super) fn begin(&mut self) -> Result<(), WriteError> {
         if let Some(damage) = self.inner.map.damage() {
             return Err(WriteError::Stopped(damage.clone()));
@@ -78,16 +82,16 @@ impl Admitter {
         Ok(())
     }
 
-    /// Once after each failed commit, when writes work again: everything that was admitted before
-    /// that, above this seq, is gone.
+    /// Returns the last durable seq, once after each failed commit, when writes work again. Events
+    /// that had been admitted above that seq are gone.
     pub fn take_rollback(&mut self) -> Option<Seq> {
         self.rolled_back.take()
     }
 }
 
 impl Store {
-    /// Why no new events are taken at this moment: a page is damaged, the last commit failed, or there
-    /// is no room.
+    /// Why the store currently rejects new events: a page is corrupt, the last commit failed, or
+    /// the store is full.
     pub fn refuses_because(&self) -> Option<String> {
         if let Some(damage) = self.0.map.damage() {
             return Some(damage.clone());

@@ -1,8 +1,20 @@
-//! Merges write the entries of several runs into a new run on disk, in sorted slices.
+//! Compaction of the LSM-style index.
 //!
-//! There are two sorts. A *drain* writes runs of the head, once it is half full. The others join
-//! runs on disk, so that these stay few, and drop the entries of removed events. A merge can end at
-//! any moment without harm: what it has written is in the new run, all else is where it was.
+//! A merge combines several runs into one new sorted run. Each commit performs one slice of the
+//! merge, and deletes the entries that it has written from their source runs. A merge therefore
+//! needs little extra space, can be interrupted at any point, and leaves nothing to clean up after
+//! a crash.
+//!
+//! - A **drain** flushes the head's runs to disk. It starts when the head is half full, and
+//!   finishes before the head fills up. Its last slice advances `indexed_through`, after which the
+//!   runs are dropped from the head.
+//! - Runs **on disk** are merged when the smaller ones add up to nearly the size of a larger one.
+//!   As a result, a store of 20 million events has up to seven runs, and each entry is written
+//!   about five times over its lifetime. Once half of the events indexed by the runs have been
+//!   removed, all runs are merged into one.
+//!
+//! A single B-tree of all keys would be simpler, but every drain would touch nearly all of its
+//! leaves, and every removed event would leave keys on about 17 of them.
 
 use std::sync::Arc;
 
@@ -26,11 +38,11 @@ use crate::tables::{Tables, id_filter};
 use crate::work::Step;
 
 pub(super) struct Merge {
-    /// The run that is written.
+    /// The run that is being written.
     output: u32,
-    /// Runs of the head, which stay there until the end.
+    /// The head's runs, which stay in the head until the merge is done.
     head: Vec<Arc<Run>>,
-    /// Runs on disk, which lose what is written.
+    /// The on-disk runs, from which entries are deleted as they are written.
     inputs: Vec<u32>,
     /// The last index key that was written.
     index_through: Option<IndexKey>,
@@ -40,7 +52,7 @@ pub(super) struct Merge {
     is_done: bool,
     /// Entries of the head that are still to be written.
     left: usize,
-    /// Removed events of which nothing is left at the end, if this merges all runs.
+    /// If this merges all runs: how many removed events will have no entries left afterwards.
     removed: Option<u64>,
 }
 
@@ -76,9 +88,9 @@ impl Merge {
         (!drained.is_empty()).then(|| Self::new(drained, Vec::new(), runs))
     }
 
-    /// The next merge of runs on disk, if there is one to do: of all of them if many entries are of
-    /// removed events, else of the largest run that is due and all smaller ones. `busy` are the merges
-    /// that go on.
+    /// The next merge of on-disk runs, if one is due. It covers all runs if many entries are dead,
+    /// or else the largest run that is due and all smaller ones. `busy` lists the merges in
+    /// progress.
     pub(super) fn of_disk(
         busy: &[&Self],
         runs: &mut DiskRuns,
@@ -116,7 +128,7 @@ impl Merge {
         self.output == run || self.inputs.contains(&run)
     }
 
-    /// The number of runs of the head that it drains: the oldest ones.
+    /// How many of the head's oldest runs this merge drains.
     pub(super) fn drained(&self) -> usize {
         self.head.len()
     }
@@ -140,8 +152,8 @@ impl Merge {
         head.entries_to_drain(before, self.left, options)
     }
 
-    /// The additions of a drain to the table of sums: a few sorted parts. And the number of events
-    /// that were removed meanwhile, of which some entries may have been written.
+    /// Returns a drain's additions to the `sums` table, in a few sorted parts, and the number of
+    /// events removed during the drain, some of whose entries may have been written.
     pub(super) fn additions(
         &self,
         keys: &KeyMaker,
@@ -224,7 +236,8 @@ impl Merge {
             let Some(last) = kept[start..].last() else { break };
             written.last = Some(*last);
             written.taken += kept.len() - start;
-            // Without a branch: the entries of replaced contact lists are many, and everywhere.
+            // This loop is branchless, because replaced contact lists leave many scattered dead
+            // entries.
             let mut end = start;
             for at in start..kept.len() {
                 let is_removed = removed.contains(kept[at].seq())?;
@@ -258,19 +271,19 @@ struct Written<T> {
     dropped: u64,
 }
 
-/// The limit for the entries for which memory is reserved at once.
+/// The most entries for which memory is reserved up front.
 const ENTRIES_RESERVED_MAX: usize = 1 << 16;
 
 /// Entries that are merged in one go: 20 kB, which stay in the cache.
 const MERGED_AT_ONCE: usize = 1_024;
 
-/// True when the head is full enough for a drain to begin. The larger the runs, the less often are
-/// their keys merged, so it waits until the head is half full.
+/// Whether a drain should begin. It waits until the head is half full, because the keys of larger
+/// runs are merged less often.
 pub(super) fn is_due(head: &Head, options: &Options) -> bool {
     head.events() * 2 >= options.head_events_max || head.bytes() * 2 >= options.head_bytes_max
 }
 
-/// The size of a head, in the two measures that are bounded.
+/// The size of a head, in the two measures that have a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct HeadSize {
     events: usize,
@@ -286,10 +299,10 @@ impl HeadSize {
         self.bytes.saturating_sub(before.bytes) / INDEX_KEY_BYTES
     }
 
-    /// How many entries of a drain to write while the head has grown from `before` to this. The
-    /// drain is to be done by the time half of the room that is left in the head is used up, with at
-    /// most two entries for each new one. Without new ones it is the least that is worth a commit;
-    /// with no room left, all that one commit may write.
+    /// How many entries a drain should write now that the head has grown from `before` to this
+    /// size. The drain aims to finish before half of the head's remaining capacity is used. It
+    /// writes at least enough to be worth a commit, and at most [`FLUSH_KEYS_MAX`] or two entries
+    /// per new key, whichever is more.
     pub(super) fn entries_to_drain(self, before: Self, left: usize, options: &Options) -> usize {
         let due = |before: usize, now: usize, max: usize| {
             let (grown, room) = (now.saturating_sub(before), max.saturating_sub(now) / 2);
@@ -301,7 +314,7 @@ impl HeadSize {
         by_events.max(by_bytes).max(options.flush_keys_min).min(most)
     }
 
-    /// How many entries of runs on disk to merge while the head has grown from `before` to this.
+    /// How many on-disk entries to merge now that the head has grown from `before` to this size.
     pub(super) fn entries_to_merge(self, before: Self, runs: usize, options: &Options) -> usize {
         options.flush_keys_min.max(runs * self.keys_since(before) / RUNS_PER_MERGED_KEY)
     }
@@ -311,8 +324,8 @@ impl HeadSize {
 mod tests {
     use super::*;
 
-    /// The fuller the head and the more arrives, the larger the slices, whether it is full of
-    /// events or of keys. A full head shrinks with every commit, and no commit is long for it.
+    /// Slices grow with the head's size and the arrival rate, whether the head is full of events or
+    /// of keys. A full head shrinks with every commit, without making any commit long.
     #[test]
     fn drained_slices_grow_with_the_need() {
         let options =
