@@ -1,4 +1,4 @@
-//! Several nodes as one relay. `docs/cluster.md` says how to run them.
+//! Several nodes as one relay. `docs/cluster-nats.md` says how to run them.
 //!
 //! `machine` decides, without any IO: what to publish, when to compare stores, and whether a node
 //! is healthy. `net` carries that out with NATS JetStream; [`StreamWorker`] puts both together.

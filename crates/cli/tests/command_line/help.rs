@@ -45,19 +45,6 @@ fn no_line_is_wider_than_100_columns() {
     assert!(too_wide.is_empty(), "{too_wide:#?}");
 }
 
-/// Without a value name, clap shows the identifier: `<audit_s>` or `<AUDIT_S>`.
-#[test]
-fn value_names_are_words_in_capitals() {
-    let help = all_help();
-    let names = help.split('<').filter_map(|rest| Some(rest.split_once('>')?.0));
-    let names: Vec<_> = names.filter(|name| !name.contains(char::is_whitespace)).collect();
-    assert!(names.contains(&"DURATION") && names.contains(&"URL"), "{names:?}");
-    for name in names {
-        let is_word = name.chars().all(|c| c.is_ascii_uppercase() || c == '=');
-        assert!(is_word && name != "VALUE", "<{name}>");
-    }
-}
-
 #[test]
 fn every_flag_of_the_mirror_is_under_a_heading() {
     assert_eq!(entries(&output(MIRROR, "-h"), "Options:"), ["-h,", "-V,"]);

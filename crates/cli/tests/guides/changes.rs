@@ -66,6 +66,7 @@ fn page_on_reloads_and_upgrades_works() {
     app.expect(json!(["EVENT", "lists", profile]));
     drop(app);
 
+    guide.run(&format!("zeolitectl admin banpubkey {} spam", Factory::new(1).pubkey(1)), &[]);
     guide.run("systemctl stop zeolite-relay", &[]);
     guide.run("mv var/lib/zeolite/relay converted", &[]);
     guide.follow();

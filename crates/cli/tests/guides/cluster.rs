@@ -12,7 +12,7 @@ const KEY_FILE: &str = "etc/zeolite/cluster.key";
 #[test]
 fn page_on_a_cluster_works() {
     let ports = [(); 3].map(|()| free_port());
-    let mut page = include_str!("../../../../docs/cluster.md").to_owned();
+    let mut page = include_str!("../../../../docs/cluster-nats.md").to_owned();
     for (machine, port) in (1..).zip(ports) {
         page = page.replace(&format!("10.0.0.{machine}:7447"), &format!("127.0.0.1:{port}"));
     }
@@ -23,7 +23,8 @@ fn page_on_a_cluster_works() {
     }
     machines.iter_mut().for_each(|machine| machine.follow_until("Check the cluster"));
     machines.iter().for_each(Guide::assert_file_is_in_force);
-    machines[0].follow();
+    // `cluster/nats_login.rs` runs the rest.
+    machines[0].follow_until("Add NATS");
 
     let note = Factory::new(1).note(0, now(), "hello");
     publish(&machines[1].servers[0].url, std::slice::from_ref(&note));

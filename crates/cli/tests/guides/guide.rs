@@ -26,7 +26,7 @@ pub(crate) const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
 pub(crate) const PACKAGED_CONFIGURATION: &str =
     include_str!("../../../../scripts/deploy/relay.toml");
 const SERVICE_FILE: &str = "etc/zeolite/relay.toml";
-const INSTALLATION: &str = include_str!("../../../../docs/install.md");
+pub(crate) const INSTALLATION: &str = include_str!("../../../../docs/install.md");
 
 const STAND_INS: [(&str, &str); 5] = [
     ("apt-get", ""),
@@ -259,6 +259,12 @@ pub(crate) fn add_settings(file: &str, block: &str) -> String {
         }
     }
     file.to_string()
+}
+
+/// The part of a page from this second-level heading up to the next one.
+pub(crate) fn section<'a>(page: &'a str, heading: &str) -> &'a str {
+    let (_, below) = page.split_once(&format!("\n## {heading}\n")).expect(heading);
+    below.split_once("\n## ").map_or(below, |(section, _)| section)
 }
 
 pub(crate) fn read_blocks(page: &str) -> VecDeque<Block> {

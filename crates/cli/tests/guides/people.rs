@@ -4,11 +4,14 @@ use serde_json::{Value, json};
 use zeolite_proto::PubKey;
 use zeolite_testkit::{eventually, id_of, ids_of, now};
 
-use super::guide::Guide;
+use super::guide::{Guide, section};
 use crate::collector::people::{ALICE, BOB, People, STRANGER};
 use crate::collector::upstream::{Upstream, dead_server};
 use crate::support::ids_at;
 use crate::tcp_server::TcpServer;
+
+const COLLECTING: &str = include_str!("../../../../docs/collecting.md");
+const PERSONAL_RELAY: &str = "Run a personal relay";
 
 /// Alice, who has answered a stranger, and her follows, two of whom have only a dead relay.
 struct Network {
@@ -49,8 +52,9 @@ impl Network {
 #[test]
 fn page_on_backing_up_people_works() {
     let network = Network::new();
+    let (backing_up, _) = COLLECTING.split_once(PERSONAL_RELAY).expect("it has the section");
     let mut guide = Guide::new(
-        include_str!("../../../../docs/collecting.md"),
+        backing_up,
         &[
             ("--people npub1..", &format!("--people {}", network.npub)),
             ("\"npub1..\"", &format!("\"{}\"", network.npub)),
@@ -69,10 +73,10 @@ fn page_on_backing_up_people_works() {
 fn personal_relay_fills_itself_and_only_its_owner_writes() {
     let Network { mut people, npub, index, home, notes, _dead, .. } = Network::new();
     let mut guide = Guide::new(
-        include_str!("../../../../docs/personal-relay.md"),
+        section(COLLECTING, PERSONAL_RELAY),
         &[("npub1..", &npub), ("wss://indexer.example", &index.url)],
     );
-    guide.follow_until("2. Start it");
+    guide.follow_until("Start it");
     // All relays of the test are on loopback.
     guide.run("echo allow_private = true >> relay.toml", &[]);
     guide.follow_until("With the Debian package");
@@ -109,8 +113,9 @@ fn page_on_a_private_relay_works() {
         [ALICE, BOB].map(|person| PubKey::from_hex(&people.key(person)).expect("a key").to_npub());
     let page = include_str!("../../../../docs/private-relay.md");
     let mut guide =
-        Guide::new(page, &[("npub1..", &owner), ("GUEST_NPUB", &guest)]).after_installation();
-    guide.follow_until("See and remove members");
+        Guide::new(page, &[("npub1..", &owner), ("GUEST_NPUB", &guest), ("'LINK'", "$link")])
+            .after_installation();
+    guide.follow_until("Invite people");
     guide.assert_file_is_in_force();
     let link = guide.printed.lines().last().expect("invite prints the link");
     people.skip_to(now());
@@ -122,19 +127,17 @@ fn page_on_a_private_relay_works() {
         &[people.profile(ALICE, "Ada"), people.profile(BOB, "Grace")],
     );
     guide.run("zeolitectl import profiles.jsonl", &[]);
-    guide.follow();
-    guide.run("zeolitectl status | grep '^members  1;'", &[]);
-    guide.run("test -s var/backups/zeolite/after-setup/members.jsonl", &[]);
 
-    guide.turn_to(include_str!("../../../../docs/invitations.md"), &[("'LINK'", "$link")]);
     guide.follow_until("End an invitation");
     let link = guide.printed.lines().last().expect("invite prints the link").to_owned();
     guide.run(&format!("link='{link}'"), &[]);
     guide.follow();
     guide.run("zeolitectl admin listinvitations $link", &["deleted"]);
+    guide.run("zeolitectl status | grep '^members  1;'", &[]);
 
     guide.turn_to(include_str!("../../../../docs/backup.md"), &[]);
     guide.follow();
+    guide.run("test -s var/backups/zeolite/first/members.jsonl", &[]);
     guide.run("zeolitectl status", &["read only members"]);
 }
 
@@ -142,7 +145,7 @@ fn page_on_a_private_relay_works() {
 fn page_on_a_personal_relay_works_with_the_package() {
     let owner = PubKey::from_hex(&People::new().key(ALICE)).expect("a key").to_npub();
     let indexer = crate::support::Relay::start("");
-    let page = include_str!("../../../../docs/personal-relay.md");
+    let page = section(COLLECTING, PERSONAL_RELAY);
     let (_, section) = page.split_once("## With the Debian package").expect("it has the section");
     let values = [("npub1..", &*owner), ("wss://indexer.example", &indexer.url)];
     let mut guide = Guide::new(section, &values).after_installation();

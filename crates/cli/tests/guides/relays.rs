@@ -5,7 +5,7 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use zeolite_proto::PubKey;
 use zeolite_testkit::{Factory, WsClient, eventually, ids_of, now};
 
-use super::guide::Guide;
+use super::guide::{Guide, INSTALLATION, section};
 use crate::support::{Relay, ids_at, publish};
 
 /// NIP-19's example of a secret key, and its public key.
@@ -24,10 +24,11 @@ fn npub(author: usize) -> String {
 
 /// The machine of a reader who has set up a public relay, and follows a link from that page. It has no events.
 pub(crate) fn after_walkthrough(upstream: &Relay) -> Guide {
-    let page = include_str!("../../../../docs/walkthrough.md");
+    let page = section(INSTALLATION, "Set up a public relay");
     let values = [("npub1..", NPUB), ("wss://upstream.example", &upstream.url)];
     let mut guide = Guide::new(page, &values).after_installation();
-    guide.dir.write("strfry.ndjson", "");
+    guide.follow_until("Mirror another relay");
+    guide.assert_file_is_in_force();
     guide.follow();
     guide
 }
@@ -38,23 +39,9 @@ fn page_on_a_public_relay_works() {
     let profile = factory.draft(2).kind(0).build();
     let upstream = Relay::start("");
     publish(&upstream.url, std::slice::from_ref(&profile));
-    let page = include_str!("../../../../docs/walkthrough.md");
-    let (_, spammer) = page.split_once("spammer=").expect("it names a key");
-    let values = [
-        ("npub1..", NPUB),
-        ("wss://upstream.example", &upstream.url),
-        (&spammer[..64], &factory.pubkey(1)),
-    ];
-    let mut guide = Guide::new(page, &values).after_installation();
-    let mut kept = notes(0, "hello");
-    guide.dir.write_lines("strfry.ndjson", &[kept.clone(), notes(1, "spam")].concat());
-    guide.follow_until("3. Add TLS");
+    let mut guide = after_walkthrough(&upstream);
     guide.assert_file_is_in_force();
-    guide.follow();
-    kept.push(profile);
-    eventually("the spam is gone, and the profile is here", || {
-        ids_at(&guide.servers[0].url) == ids_of(&kept)
-    });
+    eventually("the profile is here", || ids_at(&guide.servers[0].url) == ids_of([&profile]));
     guide.run(
         &format!("curl -sS http://127.0.0.1:{}/metrics", guide.metrics_port),
         &["zeolite_mirror_live"],
@@ -89,7 +76,8 @@ fn page_on_copying_a_relay_works() {
 fn page_on_moderation_works() {
     let upstream = Relay::start("");
     let mut guide = after_walkthrough(&upstream);
-    guide.turn_to(include_str!("../../../../docs/moderation.md"), &[("npub1..", &npub(1))]);
+    let values = [("npub1..", &*npub(1)), ("wss://indexer.example", &upstream.url)];
+    guide.turn_to(include_str!("../../../../docs/moderation.md"), &values);
     let url = guide.servers[0].url.clone();
     let kept = notes(0, "hello");
     publish(&url, &[kept.clone(), notes(1, "buy"), notes(2, "visit spam.example")].concat());
@@ -104,6 +92,9 @@ fn page_on_moderation_works() {
     }
     guide.follow();
     eventually("only the good notes are left", || ids_at(&url) == ids_of(&kept));
+    let late = factory.note(0, now(), "the relay is read-only now");
+    let (is_accepted, reason) = guide.servers[0].client().try_publish(&late).expect("an answer");
+    assert!(!is_accepted && reason.starts_with("blocked: events of kind 1"), "{reason}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use zeolite_testkit::TestDir;
 use super::guide::{PACKAGED_CONFIGURATION, RELAY, add_settings, read_blocks};
 use super::relays::NPUB;
 
-/// Its block continues a table of the page before it, and `cluster/nats_login.rs` runs it there.
+/// Its block continues an earlier `[cluster]` table, and `cluster/nats_login.rs` runs it.
 const PAGE_ON_NATS: &str = "cluster-nats.md";
 
 #[test]

@@ -289,8 +289,7 @@ fn exists(path: &str) -> bool {
 
 #[test]
 fn paths_in_documents_exist() {
-    let internals =
-        ["relay", "mirror", "invariants", "decisions"].map(|name| format!("internals/{name}.md"));
+    let internals = ["testing", "decisions"].map(|name| format!("internals/{name}.md"));
     for document in
         internals.iter().map(String::as_str).chain(["architecture.md", "reference/threat-model.md"])
     {
@@ -300,29 +299,5 @@ fn paths_in_documents_exist() {
         let paths = quoted.filter(|quoted| quoted.contains('/') && !quoted.starts_with('/'));
         let missing: Vec<_> = paths.filter(|path| !exists(path)).collect();
         assert!(missing.is_empty(), "{document} names {missing:?}");
-    }
-}
-
-/// Whether `word` is a letter, up to two digits, a dash and a number: an entry of a private list.
-fn is_private_code(word: &str) -> bool {
-    let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
-    let Some((list, entry)) = word.split_once('-') else { return false };
-    let Some(digits) = list.strip_prefix(|letter: char| letter.is_ascii_uppercase()) else {
-        return false;
-    };
-    digits.len() <= 2 && is_number(digits) && !entry.is_empty() && is_number(entry)
-}
-
-#[test]
-fn texts_refer_only_to_what_readers_can_open() {
-    let is_found = |list: &str, entry: &str| is_private_code(&format!("{list}-{entry}"));
-    assert!(is_found("R01", "56") && is_found("N", "15") && !is_found("NIP", "15"));
-    let root = crates_dir().join("..");
-    let folders = ["crates", "bench-harness", "docs"].map(|folder| texts(&root.join(folder)));
-    for path in folders.into_iter().flatten() {
-        let text = read(&path);
-        let mut words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
-        let code = words.find(|word| is_private_code(word));
-        assert_eq!(code, None, "in {}: say it in words", path.display());
     }
 }

@@ -52,7 +52,7 @@ impl Life {
         }
     }
 
-    /// By `docs/internals/completeness.md`, for old events that a mirror has missed or refused.
+    /// By `docs/reference/mirror.md`, for old events that a mirror has missed or refused.
     fn days_to_become_equal(&self) -> usize {
         if self.setup.mirror.is_some() && self.setup.reads_pages {
             32

@@ -2,7 +2,7 @@
 //!
 //! The size limit and a full disk both evict by this order, whatever route an event took. Only the
 //! non-member quota's list comes before it, since a stored event does not show who sent it.
-//! `docs/reference/rules.md` has the same list in the operator's terms.
+//! `docs/reference/retention.md` has the same list in the operator's terms.
 
 use zeolite_policy::has_own_key;
 use zeolite_proto::{EventRef, Timestamp};
