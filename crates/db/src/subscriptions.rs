@@ -76,7 +76,7 @@ impl Subscriptions {
         let applied = feeds.apply(changes, query, |feed| changed.push(Arc::clone(feed)));
         drop(feeds);
         if let Err(error) = applied {
-            tracing::error!(%error, "a feed was not refilled; this is tried again");
+            tracing::error!(%error, "a feed could not be refilled; retrying");
         }
         changed.iter().for_each(|signal| signal.raise());
     }

@@ -71,7 +71,7 @@ fn sizes_are_exact() {
         read::size,
         &[
             ("1.000", "write 1000"),
-            ("1,500 GB", "write 1500 or 1.5000"),
+            ("1,500 GB", "write 1500 for a whole number, or add a zero for a decimal: 1.5000"),
             ("1.5", "add a unit"),
             ("10 Mbit", "unit is unknown"),
             ("-1", "negative"),

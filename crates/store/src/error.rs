@@ -80,7 +80,9 @@ impl OpenError {
             Some(heed::Error::Mdb(heed::MdbError::MapFull)) => {
                 "the store is full; raise store.map_bytes"
             }
-            Some(heed::Error::Io(error)) if is_disk_full(error) => "the disk is full; make room",
+            Some(heed::Error::Io(error)) if is_disk_full(error) => {
+                "the disk is full; free some disk space"
+            }
             _ => return self,
         };
         Self::no_room(dir, format!("{cause}, and {next_step}"))
@@ -128,7 +130,7 @@ pub enum ReadError {
     #[error("an entry of table {0} is damaged")]
     DamagedEntry(&'static str),
     /// So many events wait to be removed that finding out what is visible takes too long.
-    #[error("too many events wait to be removed")]
+    #[error("too many events are awaiting removal")]
     Unsettled,
 }
 
@@ -208,7 +210,7 @@ impl Skipped {
         let mut logged = self.logged.lock();
         if logged.is_none_or(|at| at.elapsed() >= LOG_PERIOD) {
             *logged = Some(Instant::now());
-            tracing::error!("left out what is damaged; `check` names all of it: {what}");
+            tracing::error!("skipped data that is damaged; run `check` to list all of it: {what}");
         }
     }
 

@@ -66,7 +66,9 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
             continue;
         }
         // Before the next slice begins, so that no transaction grows with the number of events.
-        let tell_mirrors = || note_removal(&config.db, &times).context("cannot tell the mirrors");
+        let tell_mirrors = || {
+            note_removal(&config.db, &times).context("cannot record the removal for the mirrors")
+        };
         if let Some(relay) = &relay {
             tell_mirrors()?;
             relay.delete(&seqs, &archived)?;

@@ -75,7 +75,10 @@ impl<'a, T, N: LocalNode> Follower<'a, T, N> {
             return Some(stored.clone());
         }
         let Some(batch) = EventBatch::decode(&self.worker.servers.key, subject, message) else {
-            tracing::error!(subject, "dropped a message of another key or an unknown format");
+            tracing::error!(
+                subject,
+                "dropped a message with a different cluster key or an unknown format"
+            );
             return None;
         };
         let is_old = || batch.admitted_at.saturating_add(CLOCK_SKEW_S_MAX) < self.node.now();
@@ -174,7 +177,7 @@ impl<'a, T, N: LocalNode> Follower<'a, T, N> {
         for stored in submitted {
             if !stored.await {
                 *self.seen.lock().await = SeenMessages::default();
-                return Err(unavailable("the store takes no events"));
+                return Err(unavailable("the store is not accepting events"));
             }
         }
         self.worker.state.send_modify(|state| state.advance(sequence));

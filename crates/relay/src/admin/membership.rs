@@ -127,7 +127,7 @@ impl Admin {
             return Err(restricted(text));
         }
         if policy.moderation.guests().count() >= GUESTS_MAX {
-            return Err(restricted("this relay has no room for more members"));
+            return Err(restricted("this relay has reached its member limit"));
         }
         let change = turn.ledger.join(key, code, now_ms);
         self.commit(turn, &[change]).map_err(not_saved)?;

@@ -63,8 +63,9 @@ impl Admin {
         for slice in events.chunks(PURGE_SLICE_EVENTS) {
             let (seqs, times): (Vec<_>, Vec<_>) =
                 slice.iter().map(|(seq, at)| (seq.0, *at)).unzip();
-            let tell_mirrors =
-                || note_removal(&self.dir, &times).context("cannot tell the mirrors");
+            let tell_mirrors = || {
+                note_removal(&self.dir, &times).context("cannot record the removal for the mirrors")
+            };
             tell_mirrors()?;
             self.delete(seqs, &[])?;
             // A mirror may have read these seconds again meanwhile.

@@ -303,7 +303,7 @@ impl ConnReader<'_> {
 
 /// NIP-01.
 pub(super) fn too_fast() -> Reason {
-    Reason::new(Prefix::RateLimited, "too much in too short a time; slow down")
+    Reason::new(Prefix::RateLimited, "you are sending too fast; slow down")
 }
 
 fn text_of(input: Input<'_>) -> Option<&str> {

@@ -168,7 +168,7 @@ impl ConnReader<'_> {
                 Box::pin(timeout(left, readable_or_due(self.conn, socket, self.held_until())))
                     .await;
             self.message_time += start.elapsed();
-            readable.map_err(|_| End::Close(1008, "the rest of a message did not come"))?
+            readable.map_err(|_| End::Close(1008, "timed out waiting for the rest of a message"))?
         }
     }
 

@@ -142,7 +142,7 @@ impl Registry {
             if left <= bytes_max - bytes_max / 8 {
                 break;
             }
-            conn.outbox.shed("the relay is short of memory, and this connection takes most");
+            conn.outbox.shed("the relay is short of memory, and this connection uses the most");
             left -= bytes;
             closed += 1;
         }

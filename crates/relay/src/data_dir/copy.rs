@@ -48,9 +48,9 @@ pub struct FilesCopy {
 impl FilesCopy {
     /// Call this before the events are copied.
     pub fn begin(from: &Path) -> anyhow::Result<Self> {
-        let records = RecordsCopy::read(from).context("cannot read the records of mirrors")?;
+        let records = RecordsCopy::read(from).context("cannot read the mirrors' sync state")?;
         let cursors = read_cursors(&from.join(CONSUMERS_DIR));
-        let cursors = cursors.context("cannot read the cursors of consumers")?;
+        let cursors = cursors.context("cannot read the consumers' cursors")?;
         Ok(Self { from: from.into(), records: Some(records), cursors })
     }
 
@@ -58,7 +58,7 @@ impl FilesCopy {
     /// that seq, and mirrors read their upstreams again.
     pub fn for_repair(from: &Path, same_through: Seq) -> anyhow::Result<Self> {
         let cursors = read_cursors(&from.join(CONSUMERS_DIR));
-        let mut cursors = cursors.context("cannot read the cursors of consumers")?;
+        let mut cursors = cursors.context("cannot read the consumers' cursors")?;
         for (name, content) in &mut cursors {
             if name.extension().is_some_and(|extension| extension == "cursor")
                 && let Some(seq) = content.first_chunk_mut()
@@ -73,10 +73,10 @@ impl FilesCopy {
     /// copied; the store works without these.
     pub fn finish(self, to: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
         if let Some(records) = self.records {
-            records.write(to).context("cannot copy the records of mirrors")?;
+            records.write(to).context("cannot copy the mirrors' sync state")?;
         }
         write_cursors(&self.cursors, &to.join(CONSUMERS_DIR))
-            .context("cannot copy the cursors of consumers")?;
+            .context("cannot copy the consumers' cursors")?;
         let mut failures = Vec::new();
         for entry in fs::read_dir(&self.from)? {
             let name = entry?.file_name();

@@ -101,7 +101,9 @@ impl RelayKey {
             None if read(&self.dir).is_err() => return Ok(()),
             _ => {}
         }
-        let secret = self.with_pad(sealed.secret, &sealed.pubkey).context("this is no node")?;
+        let secret = self
+            .with_pad(sealed.secret, &sealed.pubkey)
+            .context("this relay is not a cluster node")?;
         let key = SecretKey::from_bytes(&secret)?;
         ensure!(key.pubkey() == theirs, "its {FILE} is not the one that it names");
         self.save(key).map(drop)

@@ -51,7 +51,7 @@ pub(crate) fn lift(dir: &Path) {
 /// Has the mirrors of a store fetch what it has removed or refused, since the reason may be gone.
 pub(crate) fn ask_mirrors_again(dir: &Path) {
     if let Err(error) = zeolite_store::note_readmission(dir) {
-        tracing::warn!(%error, "mirrors cannot be told to fetch refused events; later audits do");
+        tracing::warn!(%error, "cannot tell the mirrors to refetch rejected events; later audits will fetch them");
     }
 }
 

@@ -406,7 +406,7 @@ impl Answer {
         let log =
             |reason: &_| conn.log_refusal(reason, || Some((origin.author, origin.receipt.kind)));
         if outcome == Outcome::ShadowBlocked {
-            log(&Reason::blocked("dropped silently by the policy program"));
+            log(&Reason::blocked("dropped silently by the write policy plugin"));
         }
         let ok = outcome.to_ok().inspect_err(log);
         let mut digits = [0; 64];

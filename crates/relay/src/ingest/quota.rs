@@ -42,7 +42,7 @@ pub(crate) struct Quota {
 /// The refusal of an event that a mirror or another node would bring back.
 pub(crate) const NO_ROOM: Reason = Reason {
     prefix: Prefix::Blocked,
-    text: Cow::Borrowed("older than what this relay keeps of non-members"),
+    text: Cow::Borrowed("older than this relay keeps for non-members"),
 };
 
 /// What can remove an event of a non-member.

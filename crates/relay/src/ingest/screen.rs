@@ -86,14 +86,14 @@ impl Screen {
                 && !origin.is_from_node()
                 && !self.is_request_of_former_member(event, policy)
             {
-                let text = "this relay has no room for more of these";
+                let text = "this relay has no room for more events like this";
                 return Err(Reason::new(Prefix::Restricted, text));
             }
         } else if !origin.is_from_client() && self.quota.has_removed(event, group, clock::steady())
         {
             return Err(NO_ROOM);
         } else if self.quota.is_overdrawn() {
-            let text = "non-members write too much at the moment; try again later";
+            let text = "non-members are publishing too much at the moment; try again later";
             return Err(Reason::new(Prefix::RateLimited, text));
         }
         self.quota.add(&charge);

@@ -202,7 +202,7 @@ fn requests_to_vanish_by_fresh_keys_are_bounded_and_a_former_member_can_still_va
         let (is_accepted, text) = client.try_publish(&request(ONE_TIME_KEYS + number)).unwrap();
         (!is_accepted).then_some(text)
     });
-    assert_eq!(refusal.unwrap(), "restricted: this relay has no room for more of these");
+    assert_eq!(refusal.unwrap(), "restricted: this relay has no room for more events like this");
     assert!(stored_bytes(&relay) <= QUOTA / 2 + 10_000);
     client.publish(&request(STRANGER));
     assert!(!has(&mut client, &note));

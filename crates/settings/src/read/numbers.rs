@@ -24,7 +24,8 @@ impl Decimal {
                 if last.len() == 3 && is_first_group(whole) && is_digits(last) {
                     return Err(ValueError::new(format!(
                         "{text} may have a decimal point or a thousands separator; write \
-                         {whole}{last} or {whole}.{last}0"
+                         {whole}{last} for a whole number, or add a zero for a decimal: \
+                         {whole}.{last}0"
                     )));
                 }
                 (whole, last)

@@ -34,7 +34,7 @@ pub(crate) fn rebuild_head(
     for entry in txn.log_after(tail_start(tables, meta))? {
         let (key, value) = entry?;
         let Ok(seq) = tables.log.seq_of(key) else {
-            tracing::warn!(?key, "the log has a key that is no seq");
+            tracing::warn!(?key, "the log has a key that is not a sequence number");
             continue;
         };
         head.last_seq = head.last_seq.max(seq);

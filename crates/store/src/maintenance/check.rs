@@ -88,7 +88,7 @@ pub enum Problem {
     DanglingInTimeline(Seq),
     #[error("{0} of the sums differ from the timeline")]
     WrongSums(u64),
-    #[error("the events take {found} bytes, and {kept} are written down")]
+    #[error("the events take {found} bytes, but the recorded total is {kept}")]
     WrongBytes { kept: u64, found: u64 },
     #[error("event {0} is in the log and marked as removed")]
     MarkedAsRemoved(Seq),

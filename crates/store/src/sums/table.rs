@@ -182,7 +182,10 @@ impl<'t, 'e> SumsTable<'t, 'e> {
         let runs = DiskRuns::read(self.tables, self.txn)?;
         let total = runs.timeline_entries();
         if total > 0 {
-            tracing::info!(total, "making sums of all events, once");
+            tracing::info!(
+                total,
+                "computing the NIP-77 sums of all events; this happens only once"
+            );
         }
         let private =
             seqs_of_kinds(self.tables, self.txn, &self.private_kinds, (&ItemKey::LOWEST, None))?;

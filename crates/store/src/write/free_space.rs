@@ -73,9 +73,11 @@ impl Inner {
         free_space.is_full = free_space.bytes < free_space.reserve_bytes + margin;
         match (current.is_full, free_space.is_full) {
             (false, true) => {
-                tracing::warn!("the store is full: only deletions are taken, nothing is archived");
+                tracing::warn!(
+                    "the store is full: only deletions are accepted, and nothing is archived"
+                );
             }
-            (true, false) => tracing::info!("the store has room again"),
+            (true, false) => tracing::info!("the store has free space again"),
             _ => {}
         }
         *current = free_space;

@@ -87,7 +87,7 @@ fn next_part(
                 events.push((seq, stored.event));
             }
             Ok((seq, Err(error))) => tracing::warn!(%seq, %error, "a record in the log is damaged"),
-            Err(_) => tracing::warn!(?key, "the log has a key that is no seq"),
+            Err(_) => tracing::warn!(?key, "the log has a key that is not a sequence number"),
         }
         bytes += value.len();
         let is_full = bytes >= REINDEX_PART_BYTES

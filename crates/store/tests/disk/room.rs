@@ -101,7 +101,7 @@ fn conversion_on_a_disk_that_fills_says_so_and_continues() {
         assert!(!error.is_damage(), "{error}");
         if error
             .to_string()
-            .contains("the disk is full; make room, and start again: the conversion")
+            .contains("the disk is full; free some disk space, and start again: the conversion")
         {
             assert_eq!(format_of(dir.path()).unwrap(), Some(0));
             interrupted += 1;

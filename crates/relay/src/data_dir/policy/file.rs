@@ -170,6 +170,6 @@ fn log_outside_change(old: &Moderation, new: &Moderation) {
         kinds_no_longer_disallowed = old.disallowed_kinds.difference(&new.disallowed_kinds).count(),
         added_members = new.allowed_pubkeys().filter(|key| !old.is_allowed(key)).count(),
         removed_members = old.allowed_pubkeys().filter(|key| !new.is_allowed(key)).count(),
-        "{FILE} was edited or replaced, and is in force as it is"
+        "{FILE} was edited or replaced, and has been applied as it is"
     );
 }

@@ -103,7 +103,7 @@ fn count_public(store: &Store, config: &Config) -> Option<EventCount> {
         Ok(None) if so_far > PAGE_COUNT_EVENTS_MAX => Some(EventCount::bounded(so_far)),
         Ok(None) => None,
         Err(error) => {
-            tracing::error!(%error, "the events could not be counted for the page");
+            tracing::error!(%error, "the events could not be counted for the web UI");
             None
         }
     }

@@ -121,7 +121,7 @@ impl FloorKeeper {
         let bytes_max = self.policy.current().rules.retention.bytes_max.unwrap_or(u64::MAX);
         match retention_floor::write(self.store.dir(), bytes_max, floor) {
             Ok(()) => self.saved = floor,
-            Err(error) => tracing::warn!(%error, "how far retention came could not be saved"),
+            Err(error) => tracing::warn!(%error, "the retention progress could not be saved"),
         }
     }
 }

@@ -171,7 +171,7 @@ impl RetentionThread {
             Err(error) => {
                 state.evictor.start_over();
                 state.exempt_excess = self.store.stored_bytes().unwrap_or_default();
-                tracing::error!(%error, "a pass of retention failed");
+                tracing::error!(%error, "a retention pass failed");
             }
         }
         state.disk.on_pass(demand, evicted_bytes, Space::of(&self.store));
@@ -232,7 +232,7 @@ impl RetentionThread {
         let mut arrivals = list.map_or_else(never, |list| list.borrow().arrivals.clone());
         loop {
             if let Some(Err(error)) = list.map(|list| self.keep_quota(&mut list.borrow_mut())) {
-                tracing::error!(%error, "events of non-members were not removed");
+                tracing::error!(%error, "non-members' events were not removed");
             }
             let left = end.saturating_duration_since(Instant::now());
             select! {
