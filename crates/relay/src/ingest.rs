@@ -67,6 +67,7 @@
 //! before its `REQ` (`query/with_kept.rs`), and the fan-out delivers later ones.
 
 mod admit;
+mod batch;
 mod brake;
 mod commit;
 mod daily_quota;

@@ -5,7 +5,6 @@
 //! charges the quotas. All removals go through this thread too.
 
 use std::collections::BTreeMap;
-use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -15,14 +14,15 @@ use parking_lot::MutexGuard;
 use tokio::sync::broadcast;
 use zeolite_mirror::RecentIds;
 use zeolite_policy::{Moderation, Policy, has_own_key};
-use zeolite_proto::{Event, EventId, Kind, Outcome, Reason, Seq, Timestamp, Verified};
+use zeolite_proto::{Event, Kind, Outcome, Reason, Seq, Timestamp, Verified};
 use zeolite_store::{
     Admitted, Admitter, ArchivePart, Backlog, BacklogStep, PendingBatch, Removal, RemovalStep,
     Tombstone, WriteError,
 };
 
+use super::batch::{Batch, Entry, EventState, Offer};
 use super::commit::CommitterIn;
-use super::daily_quota::{DailyQuota, Debits};
+use super::daily_quota::DailyQuota;
 use super::file_growth::FileGrowth;
 use super::origin::{Answer, Origin, Source};
 use super::recheck::recheck;
@@ -118,24 +118,6 @@ pub(crate) struct Removals {
     written: Option<Receiver<()>>,
 }
 
-/// The events of one call to the store's admitter.
-#[derive(Default)]
-struct Batch {
-    began: Timestamp,
-    /// Each event's origin and outcome. The entries without an outcome correspond, in order, to
-    /// `events`.
-    origins: Vec<(Origin, Option<Outcome>)>,
-    events: Vec<Verified<Event>>,
-    debits: Debits,
-    /// The events from clients, each with its index in `events`.
-    sent: Vec<(usize, RecentEvent)>,
-    /// For each duplicate: its index in `origins`, its id, and the deletion count when it was
-    /// found.
-    known: Vec<(usize, EventId, u64)>,
-    /// The ephemeral events, each with its index in `origins`.
-    ephemeral: Vec<(Event, usize)>,
-}
-
 impl AdmitterThread {
     /// Runs until every sender is gone.
     pub(crate) fn run(mut self, inbox: &Receiver<AdmitterIn>) -> Admitter {
@@ -144,7 +126,7 @@ impl AdmitterThread {
         loop {
             let admission = queue.admission.lock();
             let batch = self.gather(&mut slices, inbox);
-            let is_idle = batch.origins.is_empty();
+            let is_idle = batch.entries.is_empty();
             if !is_idle {
                 self.admit(batch);
             }
@@ -207,11 +189,12 @@ impl AdmitterThread {
     fn gather(&mut self, slices: &mut Slices, inbox: &Receiver<AdmitterIn>) -> Batch {
         let mut batch = Batch { began: clock::steady(), ..Batch::default() };
         let policy = Arc::clone(&self.policy.current());
-        while batch.origins.len() < ADMIT_EVENTS_MAX {
+        while batch.entries.len() < ADMIT_EVENTS_MAX {
             if let Some(slice) = slices.next() {
+                batch.entries.reserve(slice.events.len());
                 for (origin, checked) in slice.events {
-                    let outcome = self.add(&mut batch, &origin, checked, &policy);
-                    batch.origins.push((origin, outcome));
+                    let state = self.classify(&mut batch, &origin, checked, &policy);
+                    batch.entries.push(Entry { origin, state });
                 }
             } else if let Ok(message) = inbox.try_recv() {
                 self.take(message, slices);
@@ -222,30 +205,30 @@ impl AdmitterThread {
         batch
     }
 
-    /// Returns the event's outcome; `None` if the store decides.
-    fn add(
+    /// Applies the last checks before the store, and determines what happens to the event.
+    fn classify(
         &mut self,
         batch: &mut Batch,
         origin: &Origin,
         checked: Checked,
         policy: &Policy,
-    ) -> Option<Outcome> {
+    ) -> EventState {
         let event = match checked {
-            Checked::Refused(outcome) => return Some(outcome),
-            Checked::Known { deletions } => {
-                batch.known.push((batch.origins.len(), origin.id, deletions));
-                return Some(Outcome::Duplicate);
-            }
+            Checked::Refused(outcome) => return EventState::Decided(outcome),
+            Checked::Known { deletions } => return EventState::Duplicate { deletions },
             Checked::Valid(event) => event,
         };
         if is_banned(&event, &policy.moderation) {
-            return Some(Outcome::Blocked(Reason::blocked("banned here")));
+            return EventState::Decided(Outcome::Blocked(Reason::blocked("banned here")));
         }
         if let Err(reason) = recheck(origin, event.view(), policy, &self.verifiers.store) {
-            return Some(Outcome::refused(reason));
+            return EventState::Decided(Outcome::refused(reason));
         }
         if !event.view().kind().is_ephemeral() {
-            return self.offer(batch, origin, event, policy).err().map(Outcome::Blocked);
+            return match self.offer(batch, origin, event, policy) {
+                Ok(offer) => EventState::Offered(offer),
+                Err(reason) => EventState::Decided(Outcome::Blocked(reason)),
+            };
         }
         // Ephemeral events are not stored, so without this check mirrors could forward them in a
         // loop.
@@ -253,26 +236,26 @@ impl AdmitterThread {
         if self.known_ephemerals.contains(&origin.id)
             || self.kept_ephemerals.as_deref().is_some_and(is_kept)
         {
-            return Some(Outcome::Duplicate);
+            return EventState::Decided(Outcome::Duplicate);
         }
         self.known_ephemerals.insert(&origin.id, 0);
-        batch.ephemeral.push((event.into_inner(), batch.origins.len()));
-        Some(Outcome::Ephemeral)
+        EventState::Ephemeral(event.into_inner())
     }
 
-    /// Adds an event to the batch, unless that would exceed a quota.
+    /// Prepares an event for the store, unless it would exceed a quota.
     fn offer(
         &mut self,
         batch: &mut Batch,
         origin: &Origin,
         event: Verified<Event>,
         policy: &Policy,
-    ) -> Result<(), Reason> {
+    ) -> Result<Offer, Reason> {
         if let Some(screen) = &mut self.screen {
             screen.reserve(origin, event.view(), policy)?;
         }
+        let mut offer = Offer::default();
         if let Source::Client { conn, .. } = &origin.source {
-            let (view, at) = (event.view(), batch.events.len());
+            let view = event.view();
             // The admission repeats this read, and reports its failure.
             let replacement = Replacement::find(&self.verifiers.store, view).unwrap_or_default();
             let sent = RecentEvent {
@@ -284,56 +267,39 @@ impl AdmitterThread {
                     && origin.member_behind(view, policy).is_some(),
             };
             if let Some(quota) = &self.daily_quota {
-                quota.charge(origin, view, replacement, at, policy, &mut batch.debits)?;
+                offer.debit =
+                    quota.charge(origin, view, replacement, policy, &mut batch.reservations)?;
             }
-            batch.sent.push((at, sent));
+            offer.sent = Some(sent);
         }
-        batch.events.push(event);
-        Ok(())
+        offer.replica = self.replication.is_some().then(|| Event::clone(&event));
+        offer.event = Some(event);
+        Ok(offer)
     }
 
     fn admit(&mut self, mut batch: Batch) {
-        let now = batch.began;
-        for (event, at) in mem::take(&mut batch.ephemeral) {
-            let (origin, _) = &batch.origins[at];
-            let (is_from_node, receipts) = (origin.is_from_node(), vec![origin.receipt]);
-            if let Some(replication) = self.replication.as_ref().filter(|_| !is_from_node) {
-                replication.publish_ephemeral(now, &event);
+        for entry in &mut batch.entries {
+            if let Some(event) = entry.state.take_ephemeral() {
+                self.deliver_ephemeral(&entry.origin, event, batch.began);
             }
-            let standing = match &self.screen {
-                Some(screen) => screen.note_ephemeral(origin, event.view(), &self.policy.current()),
-                None => Standing::Member,
-            };
-            if let Some(kept) = &self.kept_ephemerals {
-                // Buffer the event before counting it, so that a query that sees the count finds
-                // it.
-                kept.insert(event.view(), standing, self.ephemerals.get() + 1, Instant::now());
-            }
-            let number = self.ephemerals.count_one();
-            let _nobody_follows = self.ephemeral_feed.send(event.clone());
-            let message = FanoutIn::Ephemeral { number, event, is_from_node, receipts };
-            let _stopping = self.fanout.blocking_send(message);
         }
-        let offered = if self.replication.is_some() { batch.cloned_events() } else { Vec::new() };
-        let (pending, outcomes) = self.admit_stored(&mut batch, now);
+        let pending = self.admit_offers(&mut batch);
         if let Some(screen) = &mut self.screen {
-            let offered = batch.origins.iter().filter(|(_, outcome)| outcome.is_none());
-            screen.settle(offered.map(|(origin, _)| origin.id).zip(&outcomes));
+            screen.settle(batch.offers().map(|(origin, offer)| (origin.id, &offer.outcome)));
         }
         if let Some(quota) = &self.daily_quota {
-            quota.settle(&batch.debits, &outcomes);
+            let debits =
+                batch.offers().filter_map(|(_, it)| Some((it.debit.as_ref()?, &it.outcome)));
+            quota.settle(debits);
         }
-        let stored = batch.sent.iter().filter(|(at, _)| outcomes[*at] == Some(Outcome::Stored));
-        self.recent.add_events(stored.map(|(_, sent)| *sent));
-        self.recheck_known(&mut batch);
+        self.recent.add_events(batch.stored().filter_map(|(_, offer)| offer.sent));
+        self.recheck_duplicates(&mut batch);
         if let Some(replication) = &self.replication {
-            replication.publish(now, &mut batch.origins, offered, &outcomes);
+            replication.publish(&mut batch);
         }
-        let mut outcomes = outcomes.into_iter();
-        let mut answers = Vec::with_capacity(batch.origins.len());
-        for (origin, known) in batch.origins {
-            let next = || outcomes.next().expect("admission gives one outcome for each event");
-            match known.or_else(next) {
+        let mut answers = Vec::with_capacity(batch.entries.len());
+        for Entry { origin, state } in batch.entries {
+            match state.into_outcome() {
                 Some(outcome) => answers.push(Answer { origin, outcome }),
                 // A large deletion request waits for its removals without holding up other events.
                 None => {
@@ -344,35 +310,56 @@ impl AdmitterThread {
         self.commit(pending, answers, None);
     }
 
-    fn admit_stored(
-        &mut self,
-        batch: &mut Batch,
-        now: Timestamp,
-    ) -> (Option<PendingBatch>, Vec<Option<Outcome>>) {
-        let events = mem::take(&mut batch.events);
-        let count = events.len();
-        if count == 0 {
-            return (None, Vec::new());
+    fn deliver_ephemeral(&mut self, origin: &Origin, event: Event, now: Timestamp) {
+        let (is_from_node, receipts) = (origin.is_from_node(), vec![origin.receipt]);
+        if let Some(replication) = self.replication.as_ref().filter(|_| !is_from_node) {
+            replication.publish_ephemeral(now, &event);
+        }
+        let standing = match &self.screen {
+            Some(screen) => screen.note_ephemeral(origin, event.view(), &self.policy.current()),
+            None => Standing::Member,
+        };
+        if let Some(kept) = &self.kept_ephemerals {
+            // Buffer the event before counting it, so that a query that sees the count finds it.
+            kept.insert(event.view(), standing, self.ephemerals.get() + 1, Instant::now());
+        }
+        let number = self.ephemerals.count_one();
+        let _nobody_follows = self.ephemeral_feed.send(event.clone());
+        let message = FanoutIn::Ephemeral { number, event, is_from_node, receipts };
+        let _stopping = self.fanout.blocking_send(message);
+    }
+
+    /// Passes the offered events to the store, records its decisions, and delivers the new events.
+    fn admit_offers(&mut self, batch: &mut Batch) -> Option<PendingBatch> {
+        let now = batch.began;
+        let events: Vec<_> = batch.offers_mut().filter_map(|offer| offer.event.take()).collect();
+        if events.is_empty() {
+            return None;
         }
         let deletes =
             |event: &Verified<Event>| matches!(event.view().kind(), Kind::DELETION | Kind::VANISH);
         let has_deletions = events.iter().any(deletes);
-        let offered = batch.origins.iter().filter(|(_, outcome)| outcome.is_none());
-        let times = offered.map(|(origin, _)| origin.admitted_at().unwrap_or(now));
-        match self.admitter.admit_at(events, times.clone()) {
+        let times = batch.offers().map(|(origin, _)| origin.admitted_at().unwrap_or(now));
+        let has_earlier_times = self.replication.is_some() && times.clone().min() < Some(now);
+        match self.admitter.admit_at(events, times) {
             Ok(mut admitted) => {
                 // Events from the stream may have expired since. They replace older versions, as they
                 // did on the first node, but are not delivered.
-                if self.replication.is_some() && times.min() < Some(now) {
+                if has_earlier_times {
                     let alive = admitted.stored.iter().filter(|(_, it)| !it.view().is_expired(now));
                     admitted.stored = alive.cloned().collect();
                 }
-                self.publish(&admitted, batch.receipts(&admitted), has_deletions);
-                (Some(admitted.pending), admitted.outcomes)
+                for (offer, outcome) in batch.offers_mut().zip(admitted.outcomes.drain(..)) {
+                    offer.outcome = outcome;
+                }
+                let receipts = batch.stored().map(|(origin, _)| origin.receipt).collect();
+                self.publish(&admitted, receipts, has_deletions);
+                Some(admitted.pending)
             }
             Err(error) => {
                 log(&error, "events were not admitted");
-                (None, vec![Some(Outcome::Failed); count])
+                batch.offers_mut().for_each(|offer| offer.outcome = Some(Outcome::Failed));
+                None
             }
         }
     }
@@ -403,15 +390,18 @@ impl AdmitterThread {
 
     /// Corrects the outcome of each duplicate whose stored copy has been deleted, or lost in a
     /// failed commit, since the verifier found it.
-    fn recheck_known(&mut self, batch: &mut Batch) {
+    fn recheck_duplicates(&mut self, batch: &mut Batch) {
         self.notice_rollback();
         let deletions = self.verifiers.deletions.load(Ordering::Acquire);
         let is_stored = |id| self.verifiers.store.snapshot()?.is_indexed(&id, Timestamp(0));
-        for (at, id, found_at) in mem::take(&mut batch.known) {
-            if found_at != deletions && !is_stored(id).unwrap_or(true) {
+        for Entry { origin, state } in &mut batch.entries {
+            if let EventState::Duplicate { deletions: found_at } = *state
+                && found_at != deletions
+                && !is_stored(origin.id).unwrap_or(true)
+            {
                 let is_lost = found_at < self.lost_at;
-                batch.origins[at].1 =
-                    Some(if is_lost { Outcome::Failed } else { Outcome::Deleted });
+                *state =
+                    EventState::Decided(if is_lost { Outcome::Failed } else { Outcome::Deleted });
             }
         }
     }
@@ -470,20 +460,6 @@ impl AdmitterThread {
 fn log(error: &WriteError, what: &str) {
     if !matches!(error, WriteError::Stopped(_)) {
         tracing::error!(%error, "{what}");
-    }
-}
-
-impl Batch {
-    fn cloned_events(&self) -> Vec<Event> {
-        self.events.iter().map(|event| Event::clone(event)).collect()
-    }
-
-    /// The receipts of the events that were stored.
-    fn receipts(&self, admitted: &Admitted) -> Vec<Receipt> {
-        let offered = self.origins.iter().filter(|(_, outcome)| outcome.is_none());
-        let outcomes = offered.zip(&admitted.outcomes);
-        let stored = outcomes.filter(|(_, outcome)| matches!(outcome, Some(Outcome::Stored)));
-        stored.map(|((origin, _), _)| origin.receipt).collect()
     }
 }
 

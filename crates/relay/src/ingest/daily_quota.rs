@@ -58,17 +58,12 @@ struct State {
     rejections: Rejections,
 }
 
-/// What the events of one batch have cost their senders so far.
-#[derive(Default)]
-pub(super) struct Debits {
-    list: Vec<Debit>,
-    /// The greatest growth among a sender's versions of one event, of which the store keeps only one.
-    reserved: HashMap<(IpAddr, Address), u64>,
-}
+/// Within one batch, the greatest growth among a sender's versions of each event address. The store
+/// keeps only one of those versions.
+pub(super) type Reservations = HashMap<(IpAddr, Address), u64>;
 
-struct Debit {
-    /// The event's place among those that its batch offers to the store.
-    at: usize,
+/// What one event has cost its sender so far.
+pub(super) struct Debit {
     sender: IpAddr,
     /// What the store grows by if it keeps the event.
     growth_bytes: u64,
@@ -96,17 +91,16 @@ impl DailyQuota {
         })
     }
 
-    /// Adds to `debits` unless the event is free. They must go to [`Self::settle`].
+    /// Returns `None` if the event is free. A debit must go to [`Self::settle`].
     pub(super) fn charge(
         &self,
         origin: &Origin,
         event: EventRef<'_>,
         replacement: Option<Replacement>,
-        at: usize,
         policy: &Policy,
-        debits: &mut Debits,
-    ) -> Result<(), Reason> {
-        let Source::Client { conn, .. } = &origin.source else { return Ok(()) };
+        reservations: &mut Reservations,
+    ) -> Result<Option<Debit>, Reason> {
+        let Source::Client { conn, .. } = &origin.source else { return Ok(None) };
         let sender = conn.client.address;
         let is_request = matches!(event.kind(), Kind::DELETION | Kind::VANISH);
         if (policy.rules.retention.keeps_for_good(event) && !is_request)
@@ -115,7 +109,7 @@ impl DailyQuota {
             || self.clients.exempts(sender)
             || conn.client.is_hidden()
         {
-            return Ok(());
+            return Ok(None);
         }
         let replacement = replacement.filter(|replacement| !replacement.is_archived);
         let freed_bytes = replacement.as_ref().map_or(0, |replacement| replacement.previous_bytes);
@@ -123,7 +117,7 @@ impl DailyQuota {
         let version_of = replacement.map(|replacement| replacement.address);
         let mut unshared = 0;
         let reserved = match &version_of {
-            Some(address) => debits.reserved.entry((sender, address.clone())).or_default(),
+            Some(address) => reservations.entry((sender, address.clone())).or_default(),
             None => &mut unshared,
         };
         let reserved_bytes = growth_bytes.saturating_sub(*reserved);
@@ -136,8 +130,7 @@ impl DailyQuota {
             return Err(Reason::new(Prefix::RateLimited, text));
         }
         *reserved += reserved_bytes;
-        debits.list.push(Debit { at, sender, growth_bytes, reserved_bytes, version_of });
-        Ok(())
+        Ok(Some(Debit { sender, growth_bytes, reserved_bytes, version_of }))
     }
 
     /// False, and counts nothing, if the address would exceed `allowed`.
@@ -160,11 +153,14 @@ impl DailyQuota {
     }
 
     /// Corrects the charges of a batch to the growth by the events that the store has kept.
-    pub(super) fn settle(&self, debits: &Debits, outcomes: &[Option<Outcome>]) {
+    pub(super) fn settle<'a>(
+        &self,
+        debits: impl DoubleEndedIterator<Item = (&'a Debit, &'a Option<Outcome>)>,
+    ) {
         let mut replaced = HashSet::new();
         // Of several stored versions the last is the newest.
-        for debit in debits.list.iter().rev() {
-            let is_kept = matches!(outcomes[debit.at], None | Some(Outcome::Stored))
+        for (debit, outcome) in debits.rev() {
+            let is_kept = matches!(outcome, None | Some(Outcome::Stored))
                 && debit.version_of.as_ref().is_none_or(|address| replaced.insert(address));
             let due_bytes = if is_kept { debit.growth_bytes } else { 0 };
             if due_bytes > debit.reserved_bytes {

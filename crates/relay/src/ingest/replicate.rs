@@ -12,6 +12,7 @@ use zeolite_cluster::{Acknowledge, PublishQueue, Ticket};
 use zeolite_proto::{Event, Kind, KindClass, Outcome, Reason, Timestamp};
 use zeolite_store::Store;
 
+use super::batch::{Batch, Entry, EventState};
 use super::origin::{Answer, Origin};
 use crate::metrics::Metrics;
 
@@ -23,25 +24,20 @@ pub(crate) struct Replication {
 }
 
 impl Replication {
-    /// Takes the events of one admission. `offered` has those without an outcome in `origins`, and
-    /// `outcomes` what the store decided about them.
-    pub(super) fn publish(
-        &self,
-        admitted_at: Timestamp,
-        origins: &mut [(Origin, Option<Outcome>)],
-        offered: Vec<Event>,
-        outcomes: &[Option<Outcome>],
-    ) {
-        let (mut offered, mut events) = (offered.into_iter().zip(outcomes), Vec::new());
+    /// Queues a batch's events for the stream, once the store has decided on them.
+    pub(super) fn publish(&self, batch: &mut Batch) {
+        let mut events = Vec::new();
         let is_away = self.queue.is_away();
-        for (origin, known) in origins {
-            let event = match known.is_none().then(|| offered.next()).flatten() {
+        for Entry { origin, state } in &mut batch.entries {
+            let event = match state {
                 _ if origin.is_from_node() || origin.receipt.kind.is_ephemeral() => continue,
-                Some((event, outcome)) if has_effect(&event, outcome.as_ref()) => Some(event),
+                EventState::Offered(offer) => {
+                    offer.replica.take().filter(|event| has_effect(event, offer.outcome.as_ref()))
+                }
                 // The first copy may never have reached the stream. This one's signature was not
                 // verified, so the stored one is published.
-                None if origin.is_from_client() && *known == Some(Outcome::Duplicate) => {
-                    self.stored(origin, known)
+                EventState::Duplicate { .. } if origin.is_from_client() => {
+                    self.stored(origin, state)
                 }
                 _ => continue,
             };
@@ -53,7 +49,7 @@ impl Replication {
             events.push((event, AnswerTicket(origin.held.clone())));
         }
         if !events.is_empty() {
-            self.queue.push(admitted_at, events);
+            self.queue.push(batch.began, events);
         }
     }
 
@@ -62,7 +58,7 @@ impl Replication {
     }
 
     /// The stored copy of a duplicate. Corrects the outcome if there is none any more.
-    fn stored(&self, origin: &Origin, outcome: &mut Option<Outcome>) -> Option<Event> {
+    fn stored(&self, origin: &Origin, state: &mut EventState) -> Option<Event> {
         let stored = self
             .store
             .snapshot()
@@ -70,7 +66,8 @@ impl Replication {
         let stored = stored.ok().flatten();
         if stored.is_none() {
             let is_regular = origin.receipt.kind.class() == KindClass::Regular;
-            *outcome = Some(if is_regular { Outcome::Failed } else { Outcome::Superseded });
+            *state =
+                EventState::Decided(if is_regular { Outcome::Failed } else { Outcome::Superseded });
         }
         stored
     }

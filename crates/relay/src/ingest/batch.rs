@@ -1,0 +1,90 @@
+//! The events that the admitter handles together, each with everything that is known about it.
+
+use zeolite_proto::{Event, Outcome, Timestamp, Verified};
+
+use super::daily_quota::{Debit, Reservations};
+use super::origin::Origin;
+use crate::conn::recent::RecentEvent;
+
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) began: Timestamp,
+    /// In the order of admission.
+    pub(super) entries: Vec<Entry>,
+    pub(super) reservations: Reservations,
+}
+
+pub(super) struct Entry {
+    pub(super) origin: Origin,
+    pub(super) state: EventState,
+}
+
+#[allow(clippy::large_enum_variant, reason = "a box would cost each new event an allocation")]
+pub(super) enum EventState {
+    /// The outcome does not depend on the store's admitter.
+    Decided(Outcome),
+    /// The verifier found a stored copy when the deletion count had this value.
+    Duplicate { deletions: u64 },
+    /// The event is waiting to be delivered, and will not be stored.
+    Ephemeral(Event),
+    /// The store's admitter decides the outcome.
+    Offered(Offer),
+}
+
+#[derive(Default)]
+pub(super) struct Offer {
+    /// Present until the store takes it.
+    pub(super) event: Option<Verified<Event>>,
+    /// In a cluster with NATS, the copy for the stream.
+    pub(super) replica: Option<Event>,
+    /// For a client's event, the sender to remember if it is stored.
+    pub(super) sent: Option<RecentEvent>,
+    /// The charge against the sender's daily quota, if any.
+    pub(super) debit: Option<Debit>,
+    /// The store's decision. It stays `None` for a deletion request that takes several batches.
+    pub(super) outcome: Option<Outcome>,
+}
+
+impl EventState {
+    /// `None` if the store has not decided yet.
+    pub(super) fn into_outcome(self) -> Option<Outcome> {
+        match self {
+            Self::Decided(outcome) => Some(outcome),
+            Self::Duplicate { .. } => Some(Outcome::Duplicate),
+            Self::Ephemeral(_) => Some(Outcome::Ephemeral),
+            Self::Offered(offer) => offer.outcome,
+        }
+    }
+
+    /// Takes out an ephemeral event for delivery, which decides its outcome.
+    pub(super) fn take_ephemeral(&mut self) -> Option<Event> {
+        if let Self::Ephemeral(_) = self
+            && let Self::Ephemeral(event) =
+                std::mem::replace(self, Self::Decided(Outcome::Ephemeral))
+        {
+            return Some(event);
+        }
+        None
+    }
+}
+
+impl Batch {
+    pub(super) fn offers(&self) -> impl DoubleEndedIterator<Item = (&Origin, &Offer)> + Clone {
+        self.entries.iter().filter_map(|entry| match &entry.state {
+            EventState::Offered(offer) => Some((&entry.origin, offer)),
+            _ => None,
+        })
+    }
+
+    pub(super) fn offers_mut(&mut self) -> impl Iterator<Item = &mut Offer> {
+        self.entries.iter_mut().filter_map(|entry| match &mut entry.state {
+            EventState::Offered(offer) => Some(offer),
+            _ => None,
+        })
+    }
+
+    /// The offers that the store has accepted.
+    pub(super) fn stored(&self) -> impl Iterator<Item = (&Origin, &Offer)> {
+        self.offers().filter(|(_, offer)| offer.outcome == Some(Outcome::Stored))
+    }
+}
