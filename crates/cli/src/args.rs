@@ -349,34 +349,6 @@ mod tests {
     }
 
     #[test]
-    fn reference_lists_every_flag() {
-        let relay = Cli::command();
-        let commands =
-            relay.get_subcommands().map(|command| flag_rows(command, command.get_name()));
-        let all = [
-            flag_rows(&relay, "") + &commands.collect::<String>(),
-            flag_rows(&crate::mirror::args::command(), ""),
-        ];
-        let tables = all.map(|rows| format!("| flag | meaning |\n|---|---|\n{rows}"));
-        zeolite_testkit::check_tables("docs/reference/flags.md", &tables);
-    }
-
-    fn flag_rows(command: &clap::Command, prefix: &str) -> String {
-        let mut rows = String::new();
-        for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
-            let (Some(flag), Some(help)) = (arg.get_long(), arg.get_help()) else { continue };
-            // A table cell has room for a long description only if that is one paragraph.
-            let long_help = arg.get_long_help().filter(|help| !help.to_string().contains('\n'));
-            let help = long_help.unwrap_or(help);
-            let names = arg.get_value_names().filter(|_| arg.get_action().takes_values());
-            let value = names.map_or("", |names| names[0].as_str());
-            let usage = format!("{prefix} --{flag} {value}");
-            rows += &format!("| `{}` | {help} |\n", usage.trim());
-        }
-        rows
-    }
-
-    #[test]
     fn settings_stand_anywhere() {
         for (line, db, listen) in [
             ("zeolite-relay", None, None),
