@@ -23,6 +23,8 @@ use rustc_hash::{FxHashMap, FxHashSet};
 pub use zeolite_proto::PubKey;
 use zeolite_proto::{Event, EventId, Kind, TagStr};
 
+#[doc(hidden)]
+pub use self::client::publish_new;
 pub use self::client::{publish, served};
 pub use self::meter::{Delivery, Meter, Purpose, Traffic};
 pub use self::oracle::{Judgement, short_id};

@@ -1,13 +1,15 @@
 //! Fills the relays of a world, and reads them, as an anonymous client.
 
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::Context;
 use tokio::time::timeout;
 use zeolite_proto::{Event, EventId, Filter};
 
-use crate::drivers::block_on;
+use crate::corpus::{Author, SEED, Unsigned};
+use crate::drivers::{block_on, now};
+use crate::members;
 use crate::message::Message;
 use crate::socket::{Socket, Target};
 
@@ -43,6 +45,18 @@ pub fn publish(relay: SocketAddr, events: &[Event]) -> anyhow::Result<()> {
         }
         Ok(())
     })
+}
+
+/// Publishes an event that is dated now, which the relay must accept. Returns its id unless the
+/// relay withholds it.
+pub fn publish_new(relay: SocketAddr, kind: u16) -> anyhow::Result<Option<EventId>> {
+    // No corpus has this author.
+    let author = Author::new(SEED, usize::MAX);
+    let tags = [vec!["p".to_owned(), author.pubkey.to_string()]];
+    let content = format!("published at {:?}", UNIX_EPOCH.elapsed()?);
+    let event = Unsigned::new(&author, now().0, kind, &tags, &content).sign(&author);
+    block_on(async { members::publish(&mut connect(relay).await?, &event, "").await })?;
+    Ok(served(relay, &[event])?.pop())
 }
 
 /// Those of the events that a relay returns when it is asked for their ids.
