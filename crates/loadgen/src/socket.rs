@@ -130,6 +130,16 @@ impl fmt::Display for Refused {
     }
 }
 
+/// The relay does not know a type of message, and has said so in this `NOTICE`.
+#[derive(Debug)]
+pub(crate) struct Unsupported(String);
+
+impl fmt::Display for Unsupported {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "unsupported: the relay says {:?}", self.0)
+    }
+}
+
 pub(crate) struct Socket {
     read: OwnedReadHalf,
     sender: Sender,
@@ -289,6 +299,10 @@ impl Socket {
                 bail!("no answer to {text:.80}{notice}");
             };
             bytes += read?;
+            // This is how strfry 1.0 answers a COUNT.
+            if let Some(notice) = notice.take_if(|text| text.ends_with("unknown cmd")) {
+                bail!(Unsupported(notice));
+            }
             if let Some(bytes_per_s) = self.bytes_per_s {
                 let due = begin + Duration::from_secs_f64(bytes as f64 / bytes_per_s);
                 sleep_until(due.into()).await;

@@ -33,7 +33,7 @@ use super::{block_on, wait_for};
 use crate::cpu::CpuWatch;
 use crate::report::{Report, Status};
 use crate::row::{Recorder, Row};
-use crate::socket::{Socket, Target};
+use crate::socket::{Socket, Target, Unsupported};
 
 /// A step is served if the 99th percentiles to `EOSE` and to delivery are below this.
 const SERVED_US: f64 = 100_000.0;
@@ -150,6 +150,7 @@ struct State<'a> {
 struct Openings {
     eose: Recorder,
     count: Recorder,
+    lacks_count: bool,
     wrong_answers: Vec<String>,
 }
 
@@ -223,6 +224,9 @@ impl State<'_> {
             row.warn("the load generator is the limit: compare the relays by their CPU time");
         }
         let openings = openings.take();
+        if openings.lacks_count {
+            row.warn("COUNT is unsupported, so this relay did less work than the others");
+        }
         row.figure("load_core_share", load_share)
             .latency("eose", &openings.eose)
             .latency("count", &openings.count)
@@ -267,7 +271,13 @@ async fn open_app(
                 are_new_ones_right && rest.is_right()
             }
             Expected::Count(range) => {
-                let counted = socket.count(filter).await?;
+                let counted = match socket.count(filter).await {
+                    Err(error) if error.is::<Unsupported>() => {
+                        openings.borrow_mut().lacks_count = true;
+                        continue;
+                    }
+                    counted => counted?,
+                };
                 openings.borrow_mut().count.record(counted.done);
                 range.contains(&counted.events)
             }

@@ -23,6 +23,9 @@ pub(super) const CPU: &str = "cpu_us_per_query";
 pub(super) const FLOOR: &str = "floor_us_per_query";
 pub(super) const BYTES: &str = "bytes_per_answer";
 
+/// The parameter of a row that has no figures because the relay lacks a feature.
+pub(super) const UNSUPPORTED: &str = "unsupported";
+
 /// For the relay to handle the last `CLOSE` and go to sleep, which makes its CPU time exact.
 const SETTLE: Duration = Duration::from_millis(20);
 
@@ -171,6 +174,9 @@ pub(super) fn geometric_mean(scenario: &str, target: &Target, reports: &[Report]
         if let Some(sum) = logarithms.sum::<Option<f64>>() {
             row.figure(name, (sum / reports.len() as f64).exp());
         }
+    }
+    if reports.iter().any(|report| report.params.contains_key(UNSUPPORTED)) {
+        row.param(UNSUPPORTED, true);
     }
     let passed = reports.iter().filter(|report| report.status == Status::Passed).count();
     row.check("passed_cases", reports.len(), passed);

@@ -20,7 +20,7 @@ use super::series::{self, Series};
 use super::{block_on, case_name};
 use crate::report::{Report, Status};
 use crate::row::Row;
-use crate::socket::{Socket, Target};
+use crate::socket::{Socket, Target, Unsupported};
 
 #[derive(Args, Clone, Debug)]
 pub struct Visits {
@@ -90,8 +90,13 @@ fn prepare(args: &Visits) -> anyhow::Result<Plan> {
 
 fn measure(target: &Target, case: &str, visits: &[Visit]) -> Report {
     let mut row = Row::new("visits", target.case_name(case), target);
-    let outcome = block_on(ask_all(target, visits, &mut row));
-    row.close(outcome)
+    match block_on(ask_all(target, visits, &mut row)) {
+        Err(error) if error.is::<Unsupported>() => {
+            row.param(series::UNSUPPORTED, true).warn(error.to_string());
+            Report { status: Status::Passed, window: None, ..row.close(Ok(())) }
+        }
+        outcome => row.close(outcome),
+    }
 }
 
 async fn ask_all(target: &Target, visits: &[Visit], row: &mut Row) -> anyhow::Result<()> {

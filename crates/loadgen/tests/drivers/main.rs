@@ -192,6 +192,20 @@ fn visits_notices_wrong_answers() {
 }
 
 #[test]
+fn missing_count_is_unsupported_and_fails_no_row() {
+    let (_, corpus, events) = corpus();
+    for (line, expected) in
+        [(VISITS, &["count-followers", "count-reactions"][..]), (DAY, &["n=30"])]
+    {
+        let url = relay::start(events.clone(), NoCount, 1);
+        let mut rows = rows(&url, &line.replace("CORPUS", corpus.to_str().unwrap()));
+        assert!(rows.iter().all(|row| row.status == Status::Passed), "{rows:?}");
+        rows.retain(|row| row.warnings.concat().contains("unsupported"));
+        assert_eq!(rows.iter().map(|row| row.case.as_str()).collect::<Vec<_>>(), expected);
+    }
+}
+
+#[test]
 fn visits_asks_no_filter_twice_in_warm_up_or_rounds() {
     let (dir, corpus, events) = corpus();
     let url = relay::start(events.clone(), RefuseRepeats, 1);

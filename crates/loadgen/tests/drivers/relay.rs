@@ -45,6 +45,8 @@ pub(crate) enum Fault {
     OldestFirst,
     /// COUNT is one too many.
     WrongCount,
+    /// COUNT is answered with a NOTICE, as by strfry 1.0.
+    NoCount,
     /// Reconciliation leaves events out.
     Hide,
     /// All connections end with the 300th event: more than are unanswered at a time.
@@ -226,6 +228,9 @@ impl Relay {
                 self.subscriptions.borrow_mut().push(subscription);
             }
             "CLOSE" => self.close(id, outbox),
+            "COUNT" if self.fault == Fault::NoCount => {
+                say(json!(["NOTICE", "ERROR: bad msg: unknown cmd"]));
+            }
             "COUNT" => {
                 let wrong = usize::from(self.fault == Fault::WrongCount);
                 say(json!(["COUNT", id, {"count": self.matching(&filters()).len() + wrong}]));
