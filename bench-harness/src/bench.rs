@@ -26,7 +26,7 @@ use crate::locked::MemoryLock;
 use crate::process::Launcher;
 use crate::results::{CorpusId, number};
 use crate::scenario::{Cache, Scenario};
-use crate::{dump, generator};
+use crate::{dump, generator, strfry};
 
 /// The slowest engine known takes ten minutes for a million events.
 pub(crate) const FILL_MAX: Duration = Duration::from_secs(3600);
@@ -290,7 +290,7 @@ impl<'a> Bench<'a> {
             if let Some(check) = rows.iter().flat_map(|row| &row.checks).find(|one| !one.passed) {
                 bail!("cannot fill the store over sockets: {} is {}", check.name, check.found);
             }
-            return Ok(());
+            return strfry::apply_deletions(instance, corpus, part);
         }
         self.say(format!("importing {events} events into {}", instance.installed.name()));
         if instance.installed.engine.import.is_empty() {
@@ -300,7 +300,8 @@ impl<'a> Bench<'a> {
         let file = instance.dir().join("part.ndjson");
         corpus.write_part(part, &file)?;
         instance.import(&file)?.finish(Instant::now(), FILL_MAX, || {})?;
-        Ok(fs::remove_file(file)?)
+        fs::remove_file(file)?;
+        strfry::apply_deletions(instance, corpus, part)
     }
 
     /// Fills a store over sockets, and gives the rows of the load generator.
@@ -384,11 +385,15 @@ struct Event<'a> {
     kind: u16,
 }
 
+pub(crate) fn short_id(hex: &str) -> anyhow::Result<u128> {
+    Ok(u128::from_str_radix(hex.get(..32).context("a short id")?, 16)?)
+}
+
 pub fn read_ids(file: &Path) -> anyhow::Result<Ids> {
     let id = |line: std::io::Result<String>| -> anyhow::Result<u128> {
         let line = line?;
         let event: Event<'_> = serde_json::from_str(&line)?;
-        Ok(u128::from_str_radix(event.id.get(..32).context("a short id")?, 16)?)
+        short_id(event.id)
     };
     let lines = BufReader::with_capacity(1 << 20, File::open(file)?).lines();
     lines.map(id).collect::<anyhow::Result<Ids>>().context("the export is not one event a line")
@@ -406,14 +411,18 @@ impl Corpus {
         Ok(Self { path, id, over_sockets })
     }
 
+    pub(crate) fn lines(&self, part: &Part) -> anyhow::Result<Range<usize>> {
+        let at = |percent: u64| usize::try_from(self.id.events * percent / 100);
+        Ok(at(part.start)?..at(part.end)?)
+    }
+
     /// Leaves out ephemeral and expired events: some relays import them, and remove them while they are
     /// measured.
     fn write_part(&self, part: &Part, to: &Path) -> anyhow::Result<()> {
-        let at = |percent: u64| usize::try_from(self.id.events * percent / 100);
-        let (from, until) = (at(part.start)?, at(part.end)?);
+        let part = self.lines(part)?;
         let lines = BufReader::with_capacity(1 << 20, File::open(&self.path)?).lines();
         let mut output = BufWriter::with_capacity(1 << 20, File::create(to)?);
-        for line in lines.take(until).skip(from) {
+        for line in lines.take(part.end).skip(part.start) {
             let line = line?;
             let kind = serde_json::from_str::<Event<'_>>(&line)?.kind;
             // All that have not expired do so after the year 2100.

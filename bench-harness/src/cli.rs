@@ -23,7 +23,7 @@ zeolite must be built (`cargo build --release`). Other relays are found on PATH 
 STRFRY_BIN=/path/to/strfry. A relay that breaks gives error rows that say why. Ctrl-C ends every process
 and reports what was measured so far.
 
-Exit codes: 0 done (the report names error rows), 1 failed, 2 wrong usage, 130 interrupted";
+Exit codes: 0 done (the report names error rows), 1 failed or `sync` has an error row, 2 wrong usage, 130 interrupted";
 
 const SYNC_EXAMPLES: &str = "\
 Examples:
@@ -35,7 +35,11 @@ Examples:
   zeolite-bench sync --missing 1                         the sink lacks the newest 1 % only
   zeolite-bench sync --mechanism paged                   only without NIP-77
   zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 over a slow link, and with the bytes moved
-  STRFRY_BIN=/path/to/strfry zeolite-bench sync";
+  zeolite-bench sync --source strfry --sink zeolite      one pairing
+  STRFRY_BIN=/path/to/strfry zeolite-bench sync
+  ZEOLITE_MIRROR_BIN=/path/to/zeolite-mirror zeolite-bench sync
+
+The exit code is 1 if a row has an error.";
 
 const COLLECT_EXAMPLES: &str = "\
 Examples:
@@ -309,7 +313,7 @@ pub struct SyncArgs {
 
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct SyncOptions {
-    /// How the difference is found
+    /// Only measure this way of finding the difference
     #[arg(long, value_enum, default_value_t)]
     pub mechanism: Mechanism,
     /// Which way events go, seen from the relay that runs its sync command
@@ -324,6 +328,26 @@ pub struct SyncOptions {
     /// Puts a network link with this bandwidth in each direction between them, and counts the bytes on it
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub mbit_per_s: Option<u64>,
+}
+
+// The remaining flags of `sync`, since the public structs above cannot gain fields. A doc comment
+// would replace the command's description in `--help`.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct SyncSetup {
+    #[arg(skip)]
+    pub(crate) options: SyncOptions,
+    /// Whether `--mechanism` was given.
+    #[arg(skip)]
+    pub(crate) has_mechanism: bool,
+    /// Only measure pairings with this relay as the source
+    #[arg(long, value_name = "NAME")]
+    pub(crate) source: Option<String>,
+    /// Only measure pairings with this relay as the sink
+    #[arg(long, value_name = "NAME")]
+    pub(crate) sink: Option<String>,
+    /// Give the source its stock limits and two new events a second, and also measure a repeat
+    #[arg(long)]
+    pub(crate) realistic: bool,
 }
 
 impl SyncOptions {

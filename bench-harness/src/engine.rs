@@ -12,6 +12,7 @@ use serde::Deserialize;
 
 use crate::results::{Identity, Skipped};
 use crate::scenario::{Scenario, ZEOLITE_ONLY};
+use crate::strfry;
 
 /// In the order of the first round.
 const BUILT_IN: [&str; 5] = [
@@ -219,9 +220,10 @@ pub fn select(
         bail!("no relay is called {unknown}: choose from {}", known.join(", "));
     }
     let (mut found, mut skipped) = (Vec::new(), Vec::new());
-    for engine in engines.into_iter().filter(|engine| names.contains(&engine.name)) {
+    for mut engine in engines.into_iter().filter(|engine| names.contains(&engine.name)) {
         match find_program(&engine.program) {
             Ok(program) => {
+                strfry::adapt(&mut engine, &program)?;
                 let version = version(&engine, &program);
                 found.push(Installed { engine, program, version });
             }

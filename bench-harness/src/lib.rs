@@ -29,11 +29,16 @@ mod locked;
 pub mod members;
 pub mod plot;
 pub mod process;
+mod program;
 pub mod report;
 pub mod results;
 mod rig;
 pub mod run;
 pub mod scenario;
+mod strfry;
 pub mod sync;
 pub mod table;
 pub mod transfer;
+
+#[doc(hidden)]
+pub use program::main;

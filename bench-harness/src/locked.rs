@@ -42,14 +42,27 @@ impl MemoryLock {
 
     /// Makes a row an error if the relay has read from disk during it.
     pub(crate) fn check(&self, report: &mut Report, read_bytes: u64) {
+        if let Some(reads) = self.excess_reads(report, read_bytes)
+            && report.status == Status::Passed
+        {
+            report.status = Status::Error;
+            report.error = Some(reads);
+        }
+    }
+
+    /// Only warns of such reads, which distort a query's latency but hardly a whole sync.
+    pub(crate) fn warn(&self, report: &mut Report, read_bytes: u64) {
+        let reads = self.excess_reads(report, read_bytes);
+        report.warnings.extend(reads);
+    }
+
+    /// Also records in the row whether the store was locked.
+    fn excess_reads(&self, report: &mut Report, read_bytes: u64) -> Option<String> {
         report.params.insert(LOCKED.to_owned(), self.0.is_ok().into());
         let minutes = report.figures.get("seconds").map_or(0, |seconds| *seconds as u64 / 60);
-        if read_bytes > READ_BYTES_MAX * minutes.max(1) && report.status == Status::Passed {
-            let reason = self.warning().unwrap_or_else(|| "its store was locked".to_owned());
-            let kilobytes = read_bytes / 1000;
-            report.status = Status::Error;
-            report.error = Some(format!("the relay read {kilobytes} kB from disk; {reason}"));
-        }
+        let reason = self.warning().unwrap_or_else(|| "its store was locked".to_owned());
+        (read_bytes > READ_BYTES_MAX * minutes.max(1))
+            .then(|| format!("the relay read {} kB from disk; {reason}", read_bytes / 1000))
     }
 }
 
@@ -91,6 +104,15 @@ mod tests {
             report.error.unwrap(),
             "the relay read 5000 kB from disk; the store is not locked in memory: no right"
         );
+    }
+
+    #[test]
+    fn sync_that_reads_from_disk_passes_with_a_warning() {
+        let mut report = Report::default();
+        report.figures.insert("seconds".to_owned(), 269.0);
+        MemoryLock(Ok(Vec::new())).warn(&mut report, 1_100_000);
+        assert_eq!(report.status, Status::Passed);
+        assert_eq!(report.warnings, ["the relay read 1100 kB from disk; its store was locked"]);
     }
 
     #[test]

@@ -1,11 +1,8 @@
 //! `zeolite-bench`: see `zeolite-bench --help`.
 
 #[cfg(target_os = "linux")]
-mod program;
-
-#[cfg(target_os = "linux")]
 fn main() -> std::process::ExitCode {
-    program::main()
+    zeolite_bench::main()
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{
     Pid, PidfdFlags, Resource, Rlimit, Signal, getppid, getrlimit, kill_process_group, pidfd_open,
@@ -164,11 +164,24 @@ impl Process {
         time_max: Duration,
         mut sample: impl FnMut(),
     ) -> anyhow::Result<(f64, Usage)> {
-        let (id, mut samples) = (self.id(), Samples::default());
-        let status = self.wait(time_max, || {
-            samples.add(id);
+        self.finish_checking(start, time_max, || {
             sample();
             Ok(())
+        })
+    }
+
+    /// Like [`Self::finish`], but gives up as soon as `check` fails.
+    pub(crate) fn finish_checking(
+        &mut self,
+        start: Instant,
+        time_max: Duration,
+        mut check: impl FnMut() -> anyhow::Result<()>,
+    ) -> anyhow::Result<(f64, Usage)> {
+        let (id, mut samples) = (self.id(), Samples::default());
+        let stderr = self.stderr.clone();
+        let status = self.wait(time_max, || {
+            samples.add(id);
+            check().map_err(|error| anyhow!("{error:#}\n{}", last_lines(&stderr)))
         })?;
         let seconds = start.elapsed().as_secs_f64();
         ensure!(status.success(), "the {} failed: {status}\n{}", self.name, self.last_words());
@@ -191,12 +204,7 @@ impl Process {
 
     /// The end of its standard error.
     pub fn last_words(&self) -> String {
-        let text = fs::read(&self.stderr).unwrap_or_default();
-        let text = String::from_utf8_lossy(&text);
-        let lines: Vec<&str> = text.lines().collect();
-        let last = &lines[lines.len().saturating_sub(LAST_LINES_MAX)..];
-        let shorten = |line: &&str| line.chars().take(LAST_LINE_CHARS_MAX).collect();
-        last.iter().map(shorten).collect::<Vec<String>>().join("\n")
+        last_lines(&self.stderr)
     }
 }
 
@@ -204,6 +212,15 @@ impl Drop for Process {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+fn last_lines(file: &Path) -> String {
+    let text = fs::read(file).unwrap_or_default();
+    let text = String::from_utf8_lossy(&text);
+    let lines: Vec<&str> = text.lines().collect();
+    let last = &lines[lines.len().saturating_sub(LAST_LINES_MAX)..];
+    let shorten = |line: &&str| line.chars().take(LAST_LINE_CHARS_MAX).collect();
+    last.iter().map(shorten).collect::<Vec<String>>().join("\n")
 }
 
 /// The first thing in every process: ties it to the harness, then becomes the program.

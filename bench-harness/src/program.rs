@@ -1,30 +1,38 @@
-//! The commands of the program. This is a module of `main.rs`, not of the library.
+//! The commands of the program.
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use zeolite_bench::cli::{Cli, Command};
-use zeolite_bench::{
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, CommandFactory, FromArgMatches};
+
+use crate::cli::{Cli, Command, SyncSetup};
+use crate::{
     cmp, collect, engine, figures, generator, members, process, report, results, run, scenario,
 };
 
-pub(crate) fn main() -> ExitCode {
-    execute(Cli::parse()).unwrap_or_else(|error| {
+pub fn main() -> ExitCode {
+    let matches = Cli::command().mut_subcommand("sync", SyncSetup::augment_args).get_matches();
+    execute(&matches).unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
         ExitCode::FAILURE
     })
 }
 
-fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
-    match cli.command {
-        Command::Sync(args) => return run::run_sync(&args),
+fn execute(matches: &ArgMatches) -> anyhow::Result<ExitCode> {
+    match Cli::from_arg_matches(matches)?.command {
+        Command::Sync(args) => {
+            let flags = matches.subcommand_matches("sync").expect("this is the command");
+            let mut setup = SyncSetup::from_arg_matches(flags)?;
+            setup.has_mechanism = flags.value_source("mechanism") == Some(ValueSource::CommandLine);
+            return run::run_pairs(&args, setup);
+        }
         Command::Collect(args) => return collect::run(&args),
         Command::SimulateCollect(args) => return collect::run_simulated(&args),
         Command::Run(args) => return run::run_sets(&args),
         Command::Figures(args) => return figures::run(&args),
-        Command::CollectClients(args) => return zeolite_bench::collect_clients::run(&args),
-        Command::Aging(args) => return zeolite_bench::aging::run(&args),
+        Command::CollectClients(args) => return crate::collect_clients::run(&args),
+        Command::Aging(args) => return crate::aging::run(&args),
         Command::Members(args) => return members::run(&args),
         Command::List { engine_file } => {
             println!("Relays (`--engine`):");

@@ -1,6 +1,7 @@
 //! The report of a results folder: `report.md` with pictures, and short tables for the terminal.
 
 mod comparison;
+mod pairs;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -27,8 +28,19 @@ pub fn write(dir: &Path, scenarios: &[Scenario]) -> anyhow::Result<String> {
     for (name, text) in render(&results, scenarios)? {
         fs::write(dir.join(&name), text).with_context(|| format!("cannot write {name}"))?;
     }
-    let text = terminal(&results, scenarios);
+    let text = terminal(&results, scenarios) + &messages(&results.rows);
     Ok(format!("{text}\nReport: {}\n", dir.join("report.md").display()))
+}
+
+/// The messages of failed commands, for which a table has no space.
+fn messages(rows: &[Record]) -> String {
+    let message = |row: &Record| {
+        let (_, message) = row.report.error.as_ref()?.trim_end().split_once('\n')?;
+        let place = format!("{} {} {}", row.engine.name, row.report.scenario, row.report.case);
+        Some(format!("\n{place} failed with:\n\n    {}\n", message.replace('\n', "\n    ")))
+    };
+    let messages: BTreeSet<String> = rows.iter().filter_map(message).collect();
+    messages.into_iter().take(TERMINAL_ERRORS).collect()
 }
 
 /// Like [`write()`] for a finished run. Fails if the new report would leave out a scenario.
@@ -100,11 +112,20 @@ impl<'a> Group<'a> {
         })
     }
 
+    /// Whether the load generator found that the relay lacks the feature that the case measures.
+    fn is_unsupported(&self) -> bool {
+        self.rows.iter().all(|row| row.report.params.contains_key("unsupported"))
+    }
+
     /// The cells of a table: an error takes the place of all values.
     fn cells(&self, columns: &[&Column], with_ranges: bool) -> Vec<String> {
         let mut cells = vec![self.case.to_owned(), self.engine.to_owned()];
         if self.passed().next().is_none() {
             cells.push(format!("error: {}", self.failure().unwrap_or_default()));
+            return cells;
+        }
+        if self.is_unsupported() {
+            cells.push("unsupported".to_owned());
             return cells;
         }
         cells.extend(columns.iter().map(|column| match self.spread(&column.value) {
@@ -159,6 +180,11 @@ pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
     // An interrupted run may have no rows.
     if sections.is_empty() {
         return String::new();
+    }
+    let all: Vec<&Group<'_>> = groups.iter().collect();
+    if let Some(table) = pairs::table(&all) {
+        let (corpus, table) = (corpus_note(&all), align(&table, 2));
+        return format!("Mirroring{corpus}\n\n{table}\n{}\n{}", pairs::LEGEND, remarks(&all));
     }
     let are_compared = sections.iter().all(|(scenario, _)| !scenario.comparison.is_empty());
     let are_syncs = sections.iter().all(|(scenario, _)| scenario.kind == Kind::Sync);
@@ -244,6 +270,7 @@ fn summary(results: &Results, sections: &[(&Scenario, Vec<&Group<'_>>)]) -> Vec<
             }
             let cell = |relay: &str| match own().find(|group| group.engine == relay) {
                 None => "-".to_owned(),
+                Some(group) if group.is_unsupported() => "unsupported".to_owned(),
                 Some(group) => group.spread(&line.value).map_or("error".to_owned(), |spread| {
                     let value = spread.median * line.scale;
                     number(value, if value < 100.0 { 2 } else { 0 })
@@ -278,6 +305,9 @@ pub fn render(results: &Results, scenarios: &[Scenario]) -> anyhow::Result<Vec<(
     let sections: Vec<_> = sections(&groups, scenarios).collect();
     if sections.iter().filter(|(scenario, _)| !scenario.summary.is_empty()).count() > 1 {
         page += &format!("\n## Summary\n\n{}", markdown(&summary(results, &sections), 1));
+    }
+    if let Some(table) = pairs::table(&groups.iter().collect::<Vec<_>>()) {
+        page += &format!("\n## Summary\n\n{}\n{}\n", markdown(&table, 2), pairs::LEGEND);
     }
     for (scenario, groups) in sections {
         page += &format!("\n## {}{}\n\n", scenario.title, corpus_note(&groups));

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::{bail, ensure};
 
 use crate::bench::{Bench, progress_bar};
-use crate::cli::{CommonArgs, RunArgs, SyncArgs, SyncOptions};
+use crate::cli::{CommonArgs, RunArgs, SyncArgs, SyncOptions, SyncSetup};
 use crate::engine::{self, Installed};
 use crate::load::{self, Outcome};
 use crate::process::{INTERRUPTED, Launcher, MemoryLimit};
@@ -28,7 +28,7 @@ pub fn run_sets(args: &RunArgs) -> anyhow::Result<ExitCode> {
     for name in &args.names {
         names.push(select_jobs(&mut scenarios, name)?.to_owned());
     }
-    let options = |_: &Scenario| SyncOptions::default();
+    let options = |_: &Scenario| SyncSetup::default();
     finish(&measure(&scenarios, &names, args.events, &options, &args.common)?, &scenarios)
 }
 
@@ -49,18 +49,33 @@ fn select_jobs<'a>(scenarios: &mut [Scenario], asked: &'a str) -> anyhow::Result
 }
 
 pub fn run_sync(args: &SyncArgs) -> anyhow::Result<ExitCode> {
+    run_pairs(args, SyncSetup::default())
+}
+
+pub(crate) fn run_pairs(args: &SyncArgs, mut setup: SyncSetup) -> anyhow::Result<ExitCode> {
+    setup.options = args.options.clone();
+    for name in setup.source.iter().chain(&setup.sink) {
+        ensure!(args.common.engine.contains(name), "{name} does not take part: add it to --engine");
+    }
     match args.common.dump() {
         Some(dump) => eprintln!("Relays mirror the events of {} from each other", dump.display()),
         None => eprintln!("Relays mirror {} events from each other", number(args.events as f64, 0)),
     }
     let scenarios = scenario::load(&[])?;
     let mut names = vec!["sync".to_owned()];
-    // With any option, the user has asked for one experiment.
-    if args.options == SyncOptions::default() {
+    // An option asks for one experiment, unless it only describes the link of a realistic run.
+    let mut experiment = args.options.clone();
+    if setup.realistic {
+        experiment.round_trip_ms = None;
+        experiment.mbit_per_s = None;
+    }
+    if !setup.has_mechanism && experiment == SyncOptions::default() {
         names.extend(["sync-paged", "sync-auto"].map(str::to_owned));
     }
-    let options = |_: &Scenario| args.options.clone();
-    finish(&measure(&scenarios, &names, Some(args.events), &options, &args.common)?, &scenarios)
+    let out = measure(&scenarios, &names, Some(args.events), &|_| setup.clone(), &args.common)?;
+    let code = finish(&out, &scenarios)?;
+    let has_errors = !Results::read(&out)?.rows.iter().all(Record::passed);
+    Ok(if has_errors && code == ExitCode::SUCCESS { ExitCode::FAILURE } else { code })
 }
 
 /// Writes the report of a results folder, and prints its tables.
@@ -75,7 +90,7 @@ pub(crate) fn measure(
     scenarios: &[Scenario],
     names: &[String],
     events: Option<u64>,
-    options: &dyn Fn(&Scenario) -> SyncOptions,
+    options: &dyn Fn(&Scenario) -> SyncSetup,
     common: &CommonArgs,
 ) -> anyhow::Result<PathBuf> {
     if let Some(name) = names.iter().find(|name| !scenarios.iter().any(|one| one.is_in(name))) {
@@ -152,7 +167,7 @@ enum Task<'a> {
     Growth,
     /// With the relay's memory, in per cent of its store.
     Disk(u64),
-    SyncFrom(&'a Installed, SyncOptions),
+    SyncFrom(&'a Installed, SyncSetup),
 }
 
 /// All measurements in their order, and what a relay cannot do.
@@ -161,7 +176,7 @@ fn plan<'a>(
     names: &'a [String],
     engines: &'a [Installed],
     rounds: Option<u32>,
-    options: &dyn Fn(&Scenario) -> SyncOptions,
+    options: &dyn Fn(&Scenario) -> SyncSetup,
 ) -> (Vec<Measurement<'a>>, Vec<Skipped>) {
     let (mut measurements, mut left_out) = (Vec::new(), Vec::new());
     let no_limit = MemoryLimit::new(1 << 30).err().map(|error| format!("{error:#}"));
@@ -174,11 +189,12 @@ fn plan<'a>(
             let mut able = Vec::new();
             for engine in engines {
                 let reason = engine.engine.why_unsupported(scenario);
-                match reason.or(no_limit.as_deref().filter(|_| is_limited)) {
+                let reason = reason.map(|reason| format!("unsupported: {reason}"));
+                match reason.or(no_limit.clone().filter(|_| is_limited)) {
                     None => able.push(engine),
                     Some(reason) if round == 0 => {
                         let name = format!("{} of {}", scenario.name, engine.name());
-                        left_out.push(Skipped { name, reason: reason.to_owned() });
+                        left_out.push(Skipped { name, reason });
                     }
                     Some(_) => {}
                 }
@@ -207,11 +223,17 @@ fn plan<'a>(
                     }
                 }
                 Kind::Sync => {
-                    let options = options(scenario);
-                    for source in &able {
-                        for sink in &able {
-                            if let Some(options) = sync_options(scenario, &options, source, sink) {
-                                add(sink, Task::SyncFrom(source, options));
+                    let asked = options(scenario);
+                    let only_source = scenario.source.as_deref().or(asked.source.as_deref());
+                    for source in named(&able, only_source) {
+                        for sink in named(&able, asked.sink.as_deref()) {
+                            if let Some(setup) = sync_setup(scenario, &asked, source, sink) {
+                                add(sink, Task::SyncFrom(source, setup));
+                            } else if round == 0 {
+                                let pair = [source.name(), sink.name()].join(" → ");
+                                let name = format!("{} of {pair}", scenario.name);
+                                let reason = "unsupported: no sync command for this method";
+                                left_out.push(Skipped { name, reason: reason.to_owned() });
                             }
                         }
                     }
@@ -222,20 +244,24 @@ fn plan<'a>(
     (measurements, left_out)
 }
 
-/// How one relay mirrors another in a scenario; `None` if this pair takes no part.
-fn sync_options(
+/// The relay with this name, or all of them.
+fn named<'a>(relays: &[&'a Installed], name: Option<&str>) -> Vec<&'a Installed> {
+    relays.iter().copied().filter(|relay| name.is_none_or(|name| name == relay.name())).collect()
+}
+
+/// How one relay mirrors another in a scenario; `None` if this pair cannot.
+fn sync_setup(
     scenario: &Scenario,
-    asked: &SyncOptions,
+    asked: &SyncSetup,
     source: &Installed,
     sink: &Installed,
-) -> Option<SyncOptions> {
-    if scenario.source.as_ref().is_some_and(|name| name != source.name()) {
-        return None;
-    }
-    let preferred = scenario.mechanism.unwrap_or(asked.mechanism);
+) -> Option<SyncSetup> {
+    let preferred = scenario.mechanism.unwrap_or(asked.options.mechanism);
     let mechanisms = [preferred].into_iter().chain(scenario.fallback_mechanism);
-    let mut options = mechanisms.map(|mechanism| SyncOptions { mechanism, ..asked.clone() });
-    options.find(|options| sync::is_supported(options, source, sink))
+    let mut options =
+        mechanisms.map(|mechanism| SyncOptions { mechanism, ..asked.options.clone() });
+    let options = options.find(|options| sync::is_supported(options, source, sink))?;
+    Some(SyncSetup { options, ..asked.clone() })
 }
 
 impl<'a> Measurement<'a> {
@@ -245,8 +271,8 @@ impl<'a> Measurement<'a> {
             Task::Transfer => transfer::run(bench, self.scenario, self.engine),
             Task::Growth => growth::run(bench, self.scenario, self.engine),
             Task::Disk(percent) => disk::run(bench, self.scenario, self.engine, *percent),
-            Task::SyncFrom(source, options) => {
-                sync::run(bench, self.scenario, options, source, self.engine)
+            Task::SyncFrom(source, setup) => {
+                sync::measure(bench, self.scenario, setup, source, self.engine)
             }
         }
     }
@@ -255,8 +281,8 @@ impl<'a> Measurement<'a> {
     fn records(&self, bench: &Bench<'_>, outcome: anyhow::Result<Outcome>) -> Vec<Record> {
         let outcome = outcome.unwrap_or_else(|error| {
             let mut row = load::error_row(&error);
-            if let Task::SyncFrom(source, _) = self.task {
-                row.case = source.name().to_owned();
+            if let Task::SyncFrom(source, setup) = &self.task {
+                row = sync::describe(row, source.name(), setup);
             }
             Outcome { rows: vec![(row, None)], ..Outcome::default() }
         });

@@ -1,23 +1,38 @@
 //! Mirroring: the sync command of one relay brings its store and another relay to the same events.
 //! The transferred events are read from exports of the stores.
 
+mod arrivals;
+pub(crate) mod stall;
+
 use std::process::Stdio;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use zeolite_loadgen::corpus::Stored;
 use zeolite_loadgen::report::{Check, Report, Status};
+use zeolite_loadgen::world;
 
-use crate::bench::{Bench, Corpus, Ids, Part, WHOLE, export_ids};
-use crate::cli::{Direction, SyncOptions};
+use self::stall::StallWatch;
+use crate::bench::{Bench, Corpus, Ids, Part, WHOLE, export_ids, short_id};
+use crate::cli::{Direction, SyncOptions, SyncSetup};
 use crate::engine::{Installed, find_program};
 use crate::idle::Work;
 use crate::instance::Instance;
 use crate::line::Line;
-use crate::load::Outcome;
+use crate::load::{Outcome, error_row};
 use crate::process::Samples;
 use crate::results::Usage;
 use crate::scenario::Scenario;
+
+/// Follows the source's name in the case of a second sync into the same store.
+const REPEAT: &str = ", repeat";
+
+/// The table of an engine file that restores the relay's default limits.
+const STOCK: &str = "sync:stock";
+
+/// Direct messages and gift wraps, which a relay may withhold from an unauthenticated client.
+const PRIVATE_KINDS: [u16; 2] = [4, 1059];
 
 /// A peer may lack one in so many of the offered events and keep its row: that changes its time
 /// by less than two runs differ.
@@ -37,6 +52,8 @@ enum Shortfall {
 struct Side<'a> {
     instance: Instance<'a>,
     before: Rc<Ids>,
+    /// The events that the next sync must bring to the other side.
+    offered: Rc<Ids>,
     /// The events that the relay has after it has imported the whole corpus: it may refuse the
     /// rest.
     accepted: Rc<Ids>,
@@ -49,9 +66,11 @@ impl<'a> Side<'a> {
         corpus: &Corpus,
         part: Part,
     ) -> anyhow::Result<Self> {
+        let before = bench.filled(installed, corpus, part.clone())?.ids()?;
         Ok(Self {
             accepted: bench.filled(installed, corpus, WHOLE)?.ids()?,
-            before: bench.filled(installed, corpus, part.clone())?.ids()?,
+            offered: Rc::clone(&before),
+            before,
             instance: bench.filled_instance(installed, corpus, part)?,
         })
     }
@@ -78,70 +97,176 @@ pub fn run<'a>(
     source: &'a Installed,
     sink: &'a Installed,
 ) -> anyhow::Result<Outcome> {
+    let setup = SyncSetup { options: options.clone(), ..SyncSetup::default() };
+    measure(bench, scenario, &setup, source, sink)
+}
+
+pub(crate) fn measure<'a>(
+    bench: &mut Bench<'a>,
+    scenario: &Scenario,
+    setup: &SyncSetup,
+    source: &'a Installed,
+    sink: &'a Installed,
+) -> anyhow::Result<Outcome> {
+    let options = &setup.options;
+    let name = source.name();
     let corpus = bench.corpus(scenario)?.context("the scenario has no corpus")?;
     // The sink lacks the newest events. If events go both ways, the source lacks the oldest.
     let missing = options.missing_percent();
     let source_part = if options.direction == Direction::Both { missing..100 } else { WHOLE };
-    let source = Side::prepare(bench, source, &corpus, source_part)?;
+    let mut source = Side::prepare(bench, source, &corpus, source_part)?;
     let sink = Side::prepare(bench, sink, &corpus, 0..100 - missing)?;
-
-    let (local, remote) = by_role(options.direction, &source.instance, &sink.instance);
-    let name = local.installed.name();
-    let sync = local.installed.engine.sync_command(options.mechanism);
-    let sync = sync.with_context(|| format!("{name} has no such sync command"))?;
-    let program = match &sync.program {
-        Some(program) => find_program(program).map_err(anyhow::Error::msg)?,
-        None => local.installed.program.clone(),
-    };
-    let direction = format!("{:?}", options.direction).to_lowercase();
+    // In the other directions, a relay with stock limits would reject a part of the corpus.
+    if setup.realistic && options.direction == Direction::Down {
+        source.instance.configure_for(STOCK)?;
+        source.offered = Rc::new(&*source.before - &withheld(&source.instance, &corpus)?);
+    }
+    let (_, remote) = by_role(options.direction, &source.instance, &sink.instance);
     let line = options.line().map(|speed| Line::start(remote.address(), speed)).transpose()?;
-    let address = line.as_ref().map_or(remote.address(), Line::address);
-    let values = [
-        ("bin", program.to_string_lossy().into_owned()),
-        ("url", format!("ws://{address}")),
-        ("direction", direction.clone()),
-    ];
-    let names = [&source, &sink].map(|side| side.instance.installed.name());
-    bench.say(format!("{}: {}", scenario.name, names.join(" -> ")));
-    let lock = bench.lock_store(remote)?;
-    let relay = remote.start()?;
-    let mut served = Samples::default();
-    let start = Instant::now();
-    let mut command =
-        local.spawn("sync command", &sync.command, &values, Stdio::null(), Stdio::null())?;
-    let time_max = Duration::from_secs(scenario.timeout_s);
-    let (seconds, spent) = command.finish(start, time_max, || served.add(relay.id()))?;
-    relay.stop();
+    bench.say(format!("{}: {name} -> {}", scenario.name, sink.instance.installed.name()));
 
-    let mut moved = Moved::between(&source, &sink)?;
-    if options.direction == Direction::Both {
-        moved.add(Moved::between(&sink, &source)?);
+    let mut pair = Pair { scenario, setup, source, sink, line };
+    let (report, usage) = pair.sync(bench)?;
+    let mut rows = vec![(describe(report, name, setup), usage)];
+    if setup.realistic {
+        pair.source.offered = Rc::default();
+        pair.sink.offered = Rc::default();
+        let (mut report, usage) =
+            pair.sync(bench).unwrap_or_else(|error| (error_row(&error), None));
+        // The cost of a repeat is the comparison, not its few events.
+        report.figures.retain(|name, _| !name.contains("_per_"));
+        rows.push((describe(report, &format!("{name}{REPEAT}"), setup), usage));
     }
-    let read_bytes = served.read_bytes(0, u64::MAX);
-    let served = served.usage(0, u64::MAX).unwrap_or_default();
-    let (source_usage, sink_usage) = by_role(options.direction, spent, served);
-    let mut report = moved.report(seconds, [source_usage, sink_usage]);
-    lock.check(&mut report, read_bytes);
-    if scenario.until_idle {
-        let mut work = Work { events: moved.arrived as f64, seconds, cpu_s: sink_usage.cpu_s };
-        work.add_start(&sink.instance)?;
-        work.write_to(&mut report);
-    }
-    report.case = names[0].to_owned();
+    Ok(Outcome { rows, stderr: None, corpus: Some(corpus.id) })
+}
+
+/// Gives a row its case and parameters.
+pub(crate) fn describe(mut report: Report, case: &str, setup: &SyncSetup) -> Report {
+    let options = &setup.options;
+    report.case = case.to_owned();
     report.params.insert("mechanism".to_owned(), format!("{:?}", options.mechanism).into());
-    report.params.insert("direction".to_owned(), direction.into());
-    if let Some(traffic) = line.as_ref().map(Line::traffic) {
-        report.figures.insert("down_bytes".to_owned(), traffic.down_bytes as f64);
-        report.figures.insert("up_bytes".to_owned(), traffic.up_bytes as f64);
-    }
+    report.params.insert("direction".to_owned(), direction_name(options).into());
     if let Some(round_trip_ms) = options.round_trip_ms {
         report.params.insert("round_trip_ms".to_owned(), round_trip_ms.into());
     }
     if let Some(mbit_per_s) = options.mbit_per_s {
         report.params.insert("mbit_per_s".to_owned(), mbit_per_s.into());
     }
-    let rows = vec![(report, Some(sink_usage))];
-    Ok(Outcome { rows, stderr: None, corpus: Some(corpus.id) })
+    if setup.realistic {
+        report.params.insert("realistic".to_owned(), true.into());
+    }
+    report
+}
+
+/// The source's name, and the suffix that marks a repeat.
+pub(crate) fn split_case(case: &str) -> (&str, &str) {
+    case.split_at(case.trim_end_matches(REPEAT).len())
+}
+
+fn direction_name(options: &SyncOptions) -> String {
+    format!("{:?}", options.direction).to_lowercase()
+}
+
+/// The private events of the corpus that a relay does not return when asked for their ids.
+fn withheld(instance: &Instance<'_>, corpus: &Corpus) -> anyhow::Result<Ids> {
+    let mut private = Vec::new();
+    let mut withheld = Ids::new();
+    for event in Stored::open(&corpus.path)? {
+        let event = event?;
+        if PRIVATE_KINDS.contains(&event.kind().0) {
+            withheld.insert(short_id(&event.id().to_string())?);
+            private.push(event);
+        }
+    }
+    let relay = instance.start()?;
+    for id in world::served(instance.address(), &private)? {
+        withheld.remove(&short_id(&id.to_string())?);
+    }
+    relay.stop();
+    Ok(withheld)
+}
+
+/// Two stores that are ready to be synced.
+struct Pair<'a> {
+    scenario: &'a Scenario,
+    setup: &'a SyncSetup,
+    source: Side<'a>,
+    sink: Side<'a>,
+    line: Option<Line>,
+}
+
+impl Pair<'_> {
+    /// Starts the remote relay, syncs once, stops the relay and checks the stores.
+    fn sync(&mut self, bench: &Bench<'_>) -> anyhow::Result<(Report, Option<Usage>)> {
+        let direction = self.setup.options.direction;
+        let (_, remote) = by_role(direction, &self.source.instance, &self.sink.instance);
+        let lock = bench.lock_store(remote)?;
+        let relay = remote.start()?;
+        let traffic_before = self.line.as_ref().map(Line::traffic);
+        let mut served = Samples::default();
+        let mut run = || self.run_command(relay.id(), &mut served);
+        let ((seconds, spent), new) = if self.setup.realistic {
+            arrivals::during(remote.address(), run)?
+        } else {
+            (run()?, Ids::new())
+        };
+        relay.stop();
+        if !new.is_empty() && direction != Direction::Up {
+            Rc::make_mut(&mut self.source.offered).extend(&new);
+            Rc::make_mut(&mut self.sink.accepted).extend(&new);
+        }
+
+        let mut moved = Moved::between(&self.source, &self.sink)?;
+        if direction == Direction::Both {
+            moved.add(Moved::between(&self.sink, &self.source)?);
+        }
+        let read_bytes = served.read_bytes(0, u64::MAX);
+        let served = served.usage(0, u64::MAX).unwrap_or_default();
+        let (source_usage, sink_usage) = by_role(direction, spent, served);
+        let mut report = moved.report(seconds, [source_usage, sink_usage]);
+        lock.warn(&mut report, read_bytes);
+        if self.scenario.until_idle {
+            let mut work = Work { events: moved.arrived as f64, seconds, cpu_s: sink_usage.cpu_s };
+            work.add_start(&self.sink.instance)?;
+            work.write_to(&mut report);
+        }
+        if let Some((before, after)) = traffic_before.zip(self.line.as_ref().map(Line::traffic)) {
+            let figures = &mut report.figures;
+            figures.insert("down_bytes".to_owned(), (after.down_bytes - before.down_bytes) as f64);
+            figures.insert("up_bytes".to_owned(), (after.up_bytes - before.up_bytes) as f64);
+        }
+        Ok((report, Some(sink_usage)))
+    }
+
+    /// Returns the sync command's seconds and resources, and samples the remote relay into `served`.
+    fn run_command(&self, relay_pid: u32, served: &mut Samples) -> anyhow::Result<(f64, Usage)> {
+        let options = &self.setup.options;
+        let (local, remote) =
+            by_role(options.direction, &self.source.instance, &self.sink.instance);
+        let name = local.installed.name();
+        let sync = local.installed.engine.sync_command(options.mechanism);
+        let sync = sync.with_context(|| format!("{name} has no such sync command"))?;
+        let program = match &sync.program {
+            Some(program) => find_program(program).map_err(anyhow::Error::msg)?,
+            None => local.installed.program.clone(),
+        };
+        let address = self.line.as_ref().map_or(remote.address(), Line::address);
+        let values = [
+            ("bin", program.to_string_lossy().into_owned()),
+            ("url", format!("ws://{address}")),
+            ("direction", direction_name(options)),
+        ];
+        let start = Instant::now();
+        let mut command =
+            local.spawn("sync command", &sync.command, &values, Stdio::null(), Stdio::null())?;
+        let time_max = Duration::from_secs(self.scenario.timeout_s);
+        let mut stall =
+            StallWatch::new(vec![command.id(), relay_pid], self.line.as_ref(), time_max);
+        command.finish_checking(start, time_max, || {
+            served.add(relay_pid);
+            stall.check()
+        })
+    }
 }
 
 /// Events that one side had and the other lacked.
@@ -160,7 +285,7 @@ impl Moved {
         let after = export_ids(&to.instance)?;
         let is_zeolite = to.instance.installed.engine.is_zeolite();
         let shortfall = if is_zeolite { Shortfall::None } else { Shortfall::Small };
-        Ok(Self::count(&from.before, &to.before, &after, &to.accepted).judge(shortfall))
+        Ok(Self::count(&from.offered, &to.before, &after, &to.accepted).judge(shortfall))
     }
 
     fn count(offered: &Ids, before: &Ids, after: &Ids, accepted: &Ids) -> Self {

@@ -17,6 +17,7 @@ use crate::bench::export_ids;
 use crate::engine::{Installed, Mechanism};
 use crate::results::number;
 use crate::rig::{Rig, STRFRY};
+use crate::sync::stall::StallWatch;
 use crate::table::{Row, count};
 
 const SPEEDUP_MIN: f64 = 15.0;
@@ -101,7 +102,8 @@ fn sync_in_turn(
         let values = [("url", (*url).to_owned()), ("direction", "down".to_owned())];
         let mut sync =
             store.spawn("sync command", command, &values, Stdio::null(), Stdio::null())?;
-        sync.finish(start, TIME_MAX, || {})?;
+        let mut stall = StallWatch::new(vec![sync.id()], None, TIME_MAX);
+        sync.finish_checking(start, TIME_MAX, || stall.check())?;
     }
     let seconds = start.elapsed().as_secs_f64();
     Ok(PeerRun { seconds, commands: commands.len(), stored: export_ids(&store)?.len() })

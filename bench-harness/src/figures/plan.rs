@@ -6,7 +6,7 @@ use anyhow::Context;
 
 use super::sections::{Section, Source};
 use super::{large, queries, subscribers, writes};
-use crate::cli::{self, CollectArgs, MembersArgs, SimulateCollectArgs, SyncOptions};
+use crate::cli::{self, CollectArgs, MembersArgs, SimulateCollectArgs, SyncSetup};
 use crate::growth;
 use crate::scenario::{self, Scenario};
 
@@ -191,13 +191,14 @@ pub(super) fn scenarios(steps: &[Step]) -> anyhow::Result<Vec<Scenario>> {
     Ok(scenarios)
 }
 
-pub(super) fn sync_options(scenario: &Scenario) -> SyncOptions {
-    let mut options = SyncOptions::default();
+pub(super) fn sync_options(scenario: &Scenario) -> SyncSetup {
+    let mut setup = SyncSetup::default();
     if scenario.name == SYNC_SLOW {
-        options.round_trip_ms = Some(ROUND_TRIP_MS);
-        options.mbit_per_s = Some(MBIT_PER_S);
+        setup.options.round_trip_ms = Some(ROUND_TRIP_MS);
+        setup.options.mbit_per_s = Some(MBIT_PER_S);
+        setup.realistic = true;
     }
-    options
+    setup
 }
 
 /// `trial_events` replaces the size of the corpus.

@@ -6,6 +6,7 @@ use super::tables::{Measure, Rows, Table, rounded};
 use super::{PEER, headlines};
 use crate::report::Group;
 use crate::results::number;
+use crate::sync::split_case;
 
 const RATE: Measure = Measure::more("events/s", "figures.events_per_s");
 const IDLE_RATE: Measure = Measure::more("events/s until idle", "figures.until_idle_events_per_s");
@@ -130,7 +131,8 @@ fn pairs(run: &Run<'_>, scenarios: &[(&str, &str)], measures: &[Measure]) -> any
         for Group { case: source, engine: sink, .. } in &rows.groups {
             let arrived = rows.value(source, sink, Measure::more("", "figures.events"))?;
             let missing = rows.find(source, sink, Measure::less("", "figures.lacking"));
-            let mut cells = vec![format!("{source} → {sink}"), (*mechanism).to_owned()];
+            let (name, pass) = split_case(source);
+            let mut cells = vec![format!("{name} → {sink}"), format!("{mechanism}{pass}")];
             cells.extend([number(arrived, 0), number(missing.unwrap_or(0.0), 0)]);
             for measure in measures {
                 cells.push(rounded(rows.value(source, sink, *measure)?));

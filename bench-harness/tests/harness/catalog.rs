@@ -30,7 +30,7 @@ fn strfry_is_configured_fairly() {
     }
     assert!(strfry.command.contains(&"--verbosity=WARNING".to_owned()));
     let sync = strfry.sync_command(Mechanism::Negentropy).unwrap();
-    assert!(sync.command.contains(&"--timeout=20".to_owned()));
+    assert!(!sync.command.concat().contains("--timeout"), "no release has this flag");
 }
 
 #[test]

@@ -15,4 +15,5 @@ mod members;
 mod private_kinds;
 mod report;
 mod support;
+mod sync;
 mod visits;

@@ -141,6 +141,32 @@ broken other n=100: the relay did not start: exit status: 7
 }
 
 #[test]
+fn syncs_share_one_table_with_ratios_to_strfry() {
+    let row = |scenario: &str, case: &str, sink, figures: &[(&str, f64)]| {
+        let figures = figures.iter().map(|(name, value)| ((*name).to_owned(), *value)).collect();
+        let (scenario, case) = (scenario.to_owned(), case.to_owned());
+        let report = Report { scenario, case, figures, ..Report::default() };
+        Record { report, usage: None, ..record(sink, 0, 0, 0.0) }
+    };
+    let rows = vec![
+        row("sync", "strfry", "strfry", &[("events_per_s", 50.0), ("lacking", 3.0)]),
+        row("sync", "strfry, repeat", "strfry", &[("seconds", 8.0)]),
+        row("sync-auto", "strfry", "zeolite", &[("events_per_s", 600.0)]),
+        row("sync-auto", "strfry, repeat", "zeolite", &[("seconds", 2.0)]),
+    ];
+    let scenarios = zeolite_bench::scenario::load(&[]).unwrap();
+    let text = terminal(&Results { rows, ..Results::default() }, &scenarios);
+    let expected = "
+source → sink     method           missing  seconds  events/s  ratio
+strfry → strfry   NIP-77                 3        -        50   1.00
+strfry → zeolite  default                0        -       600  12.00
+strfry → strfry   NIP-77, repeat         0     8.00         -   1.00
+strfry → zeolite  default, repeat        0     2.00         -   4.00
+";
+    assert!(text.contains(expected), "{text}");
+}
+
+#[test]
 fn a_folder_is_read_as_it_was_written() {
     let dir = tempfile::tempdir().unwrap();
     let written = results([1.0, 2.0, 3.0]);
