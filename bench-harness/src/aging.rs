@@ -1,5 +1,13 @@
 //! `zeolite-bench aging`: one relay takes in twice as many events as it may keep, while it serves a
 //! client. A line for each tenth of the run shows what grows.
+//!
+//! The relay has its default settings, except that all kinds are readable without authentication,
+//! and receives events as fast as it can accept them. `ABOUT` gives their mix, which includes 400
+//! live streams. The mirror trusts its upstream, since signing its events would take most of the
+//! run. The upstream and the generator run on the same machine.
+//!
+//! The timed client of the `growth` scenario runs throughout, and the run fails if any of its notes
+//! is missing at the end. A restart is timed from the signal to the next successful handshake.
 #![allow(clippy::print_stdout, reason = "the program's own output")]
 
 mod fixed_disk;

@@ -1,5 +1,10 @@
 //! What collecting costs the clients of a relay. The driver `live` runs against the same relay by
 //! turns: while it only serves them, and while it also collects from other relays.
+//!
+//! The driver has 1,000 subscribers and publishes 500 notes per second. Each run starts a fresh
+//! relay, and a reload adds the collector. Four upstreams each hold a quarter of `network-v2`. They
+//! stand in for other machines, so they run at idle priority. A run only counts if collected events
+//! are stored during every second of it.
 #![allow(clippy::print_stdout, reason = "the program's own output")]
 
 use std::fs::{self, File};

@@ -1,4 +1,14 @@
 //! `aging --disk`: a relay with the file of `init public` takes in three times its disk, unattended.
+//!
+//! The relay uses the configuration that `init public` writes for that disk, plus the mirror and a
+//! rate limit exemption for loopback. It receives the same mix of events until the upstream, which
+//! has no size limit, holds three times the disk's free space. The run fails if the relay rejects a
+//! note from the timed client, or if search cannot find a new note at the end.
+//!
+//! ```sh
+//! mkdir -p /mnt/small && mount -t tmpfs -o size=256m tmpfs /mnt/small
+//! just bench-aging --disk /mnt/small --memory-mb 0
+//! ```
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
