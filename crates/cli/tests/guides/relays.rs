@@ -39,13 +39,9 @@ fn page_on_a_public_relay_works() {
     let profile = factory.draft(2).kind(0).build();
     let upstream = Relay::start("");
     publish(&upstream.url, std::slice::from_ref(&profile));
-    let mut guide = after_walkthrough(&upstream);
+    let guide = after_walkthrough(&upstream);
     guide.assert_file_is_in_force();
     eventually("the profile is here", || ids_at(&guide.servers[0].url) == ids_of([&profile]));
-    guide.run(
-        &format!("curl -sS http://127.0.0.1:{}/metrics", guide.metrics_port),
-        &["zeolite_mirror_live"],
-    );
 }
 
 #[test]
@@ -104,6 +100,10 @@ fn page_on_monitoring_works() {
     guide.turn_to(include_str!("../../../../docs/monitoring.md"), &[]);
     guide.follow();
     assert_eq!(guide.printed, "ok\n");
+    guide.run(
+        &format!("curl -sS http://127.0.0.1:{}/metrics", guide.metrics_port),
+        &["zeolite_mirror_live"],
+    );
 }
 
 #[test]
