@@ -73,6 +73,12 @@ fn gift_wraps(count: u64) -> Vec<Value> {
     (0..count).map(wrap).collect()
 }
 
+/// Releases up to 1.1.1 serve gift wraps to everyone.
+fn withholds_gift_wraps() -> bool {
+    let strfry = Strfry::start(&gift_wraps(1), false);
+    ids_at(&strfry.url).is_empty()
+}
+
 #[test]
 fn gift_wraps_come_with_a_login_whatever_the_filter() {
     let (wraps, notes) = (gift_wraps(300), notes(102, recently(), 700));
@@ -92,6 +98,11 @@ fn withheld_messages_are_explained_and_a_refused_login_costs_only_them() {
     let notes = notes(103, recently(), 700);
     let strfry = Strfry::start(&[gift_wraps(300), notes.clone()].concat(), false);
     let mirror = Mirror::new();
+    if !withholds_gift_wraps() {
+        let summary = mirror.ok(&strfry.url, "--once");
+        assert_eq!((mirror.ids().len(), finding(&summary, "withheld")), (1000, None));
+        return;
+    }
     for offered in [1000, 0] {
         let summary = mirror.ok(&strfry.url, "--once");
         assert_eq!((&summary["offered_down"], &summary["gone"]), (&json!(offered), &json!(300)));
