@@ -287,6 +287,13 @@ fn exists(path: &str) -> bool {
         .any(|p| p.exists())
 }
 
+/// Excludes routes, npm packages, build output, commands and variables, which also have slashes.
+fn is_source_path(quoted: &str) -> bool {
+    quoted.contains('/')
+        && !quoted.contains([' ', '='])
+        && !["/", "@", "target/"].iter().any(|start| quoted.starts_with(start))
+}
+
 #[test]
 fn paths_in_documents_exist() {
     let internals = ["testing", "decisions"].map(|name| format!("internals/{name}.md"));
@@ -296,7 +303,7 @@ fn paths_in_documents_exist() {
         let text = read(&crates_dir().join("../docs").join(document));
         let outside_blocks: String = text.split("```").step_by(2).collect();
         let quoted = outside_blocks.split('`').skip(1).step_by(2);
-        let paths = quoted.filter(|quoted| quoted.contains('/') && !quoted.starts_with('/'));
+        let paths = quoted.filter(|quoted| is_source_path(quoted));
         let missing: Vec<_> = paths.filter(|path| !exists(path)).collect();
         assert!(missing.is_empty(), "{document} names {missing:?}");
     }
