@@ -14,6 +14,9 @@ mod commands;
 mod config_file;
 pub mod control;
 mod handover;
+// Shared with the binaries, and not part of the stable API.
+#[doc(hidden)]
+pub mod mirror_process;
 mod setup;
 pub(crate) mod signals;
 mod start_lock;
@@ -35,7 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::commands::{Caller, Commands};
 use self::config_file::{FileInUse, unused_file_warning};
-use self::control::{RelayStatus, Request};
+use self::control::{RelayStatus, Request, Socket};
 use self::handover::{Handover, Predecessor, Successor};
 use self::setup::{Setup, check_files_beside_store, check_store_file};
 use self::signals::stop_on_signal;
@@ -192,7 +195,8 @@ impl<'a> Service<'a> {
         let relay = service.open_as_before(&mut None);
         let relay = relay.map_err(|error| service.crash_marker.explain_failed_start(error))?;
         // Only the process that holds the store may replace the socket.
-        service.control = service.control.or_else(|| control::listen(&service.setup.config().db));
+        service.control =
+            service.control.or_else(|| Socket::Relay.listen(&service.setup.config().db));
         drop(start_lock);
         if lifetime == Lifetime::Permanent {
             stop_on_signal(&service.runtime, service.stop.clone())?;
@@ -301,7 +305,7 @@ impl<'a> Service<'a> {
                 Input::Stop => {
                     tracing::info!("stopping; a second signal stops at once");
                     systemd::notify("STOPPING=1");
-                    control::remove(&self.setup.config().db);
+                    Socket::Relay.remove(&self.setup.config().db);
                     self.mirrors.stop();
                     drop(self.listener);
                     self.relay = None;

@@ -109,7 +109,7 @@ impl Monitor {
     }
 
     /// Why `/health` does not answer 200.
-    pub(super) fn fault(&self) -> Option<String> {
+    pub(crate) fn fault(&self) -> Option<String> {
         self.faults().into_iter().find_map(|(_, cause)| cause)
     }
 
@@ -117,7 +117,7 @@ impl Monitor {
         self.metrics.problems.list()
     }
 
-    pub(super) fn report_faults(&self) {
+    pub(crate) fn report_faults(&self) {
         for (condition, cause) in self.faults() {
             self.metrics.problems.set(condition, cause);
         }

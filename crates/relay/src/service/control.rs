@@ -32,8 +32,6 @@ pub use crate::metrics::problems::{Problem, Severity};
 pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};
 use crate::server::Core;
 
-const FILE: &str = "control.sock";
-
 /// A reload before it in the queue takes a few seconds at most, unless it reads the whole store.
 const STATUS_ANSWER_MAX: Duration = Duration::from_secs(30);
 
@@ -63,16 +61,7 @@ pub struct RunningRelay {
 impl RunningRelay {
     /// `None` if no relay runs on the store in `dir`.
     pub fn find(dir: &Path) -> anyhow::Result<Option<Self>> {
-        use ErrorKind::{ConnectionRefused, NotADirectory, NotFound};
-        match with_path(dir, UnixStream::connect) {
-            Ok(_) => Ok(Some(Self { dir: dir.into() })),
-            Err(error) if matches!(error.kind(), NotFound | NotADirectory | ConnectionRefused) => {
-                Ok(None)
-            }
-            Err(error) => Err(error).with_context(|| {
-                format!("cannot use {}; run this as the relay's user", dir.join(FILE).display())
-            }),
-        }
+        Ok(Socket::Relay.is_listening(dir)?.then(|| Self { dir: dir.into() }))
     }
 
     /// Whether a relay is starting on the store in `dir`, and [`Self::find`] does not find it yet.
@@ -97,13 +86,14 @@ impl RunningRelay {
 
     /// Fails if the relay does not answer in time, or is of a release without this request.
     pub fn status(&self) -> anyhow::Result<RelayStatus> {
-        self.ask_in_time(&Request::Status)
+        Socket::Relay.ask_in_time(&self.dir, &Request::Status)
     }
 
     /// Says why this configuration file has no effect on the relay, and names the file in use. `None` if
     /// the relay reads this one. Fails as [`Self::status`] does.
     pub fn config_file_mismatch(&self, file: &Path) -> anyhow::Result<Option<String>> {
-        Ok(self.ask_in_time::<FileInUse>(&Request::ConfigFile)?.mismatch(file))
+        let in_use: FileInUse = Socket::Relay.ask_in_time(&self.dir, &Request::ConfigFile)?;
+        Ok(in_use.mismatch(file))
     }
 
     /// Returns the result of a request of NIP-86.
@@ -128,18 +118,7 @@ impl RunningRelay {
     }
 
     fn ask<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
-        exchange(self.connect()?, request)
-    }
-
-    fn ask_in_time<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {
-        let channel = self.connect()?;
-        channel.set_timeout(STATUS_ANSWER_MAX)?;
-        exchange(channel, request)
-    }
-
-    fn connect(&self) -> anyhow::Result<Channel> {
-        let socket = with_path(&self.dir, UnixStream::connect);
-        socket.map(Channel).context("the relay has stopped; run the command again")
+        exchange(Socket::Relay.connect(&self.dir)?, request)
     }
 }
 
@@ -148,31 +127,84 @@ fn exchange<T: DeserializeOwned>(mut channel: Channel, request: &Request) -> any
     channel.receive::<Result<T, String>>()?.map_err(anyhow::Error::msg)
 }
 
-/// The path of a socket may have about 100 bytes. Linux has a short name for an open directory.
-fn with_path<T>(dir: &Path, open: fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
-    match open(dir.join(FILE)) {
-        Err(error) if error.kind() == ErrorKind::InvalidInput => {
-            let dir = File::open(dir)?;
-            open(format!("/proc/self/fd/{}/{FILE}", dir.as_raw_fd()).into())
+/// The kind of process that listens on a control socket.
+#[derive(Clone, Copy)]
+pub(super) enum Socket {
+    Relay,
+    Mirror,
+}
+
+impl Socket {
+    fn file(self) -> &'static str {
+        match self {
+            Self::Relay => "control.sock",
+            Self::Mirror => "mirror.sock",
         }
-        opened => opened,
     }
-}
 
-/// The caller must hold the store. A relay can serve without the socket, so an error is only logged.
-pub(super) fn listen(dir: &Path) -> Option<UnixListener> {
-    remove(dir);
-    let listener = with_path(dir, UnixListener::bind).and_then(|listener| {
-        fs::set_permissions(dir.join(FILE), Permissions::from_mode(0o600))?;
-        listener.set_nonblocking(true)?;
-        Ok(listener)
-    });
-    let what = "cannot be created: commands will not find this relay";
-    listener.inspect_err(|error| tracing::warn!(%error, "{FILE} {what}")).ok()
-}
+    fn owner(self) -> &'static str {
+        match self {
+            Self::Relay => "relay",
+            Self::Mirror => "mirror",
+        }
+    }
 
-pub(super) fn remove(dir: &Path) {
-    let _there_is_none = fs::remove_file(dir.join(FILE));
+    pub(super) fn is_listening(self, dir: &Path) -> anyhow::Result<bool> {
+        use ErrorKind::{ConnectionRefused, NotADirectory, NotFound};
+        match self.with_path(dir, UnixStream::connect) {
+            Ok(_) => Ok(true),
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory | ConnectionRefused) => {
+                Ok(false)
+            }
+            Err(error) => Err(error).with_context(|| {
+                let path = dir.join(self.file());
+                format!("cannot use {}; run this as the {}'s user", path.display(), self.owner())
+            }),
+        }
+    }
+
+    pub(super) fn ask_in_time<T: DeserializeOwned>(
+        self,
+        dir: &Path,
+        request: &Request,
+    ) -> anyhow::Result<T> {
+        let channel = self.connect(dir)?;
+        channel.set_timeout(STATUS_ANSWER_MAX)?;
+        exchange(channel, request)
+    }
+
+    fn connect(self, dir: &Path) -> anyhow::Result<Channel> {
+        let socket = self.with_path(dir, UnixStream::connect).map(Channel);
+        socket.with_context(|| format!("the {} has stopped; run the command again", self.owner()))
+    }
+
+    /// The path of a socket may have about 100 bytes. Linux has a short name for an open directory.
+    fn with_path<T>(self, dir: &Path, open: fn(PathBuf) -> io::Result<T>) -> io::Result<T> {
+        match open(dir.join(self.file())) {
+            Err(error) if error.kind() == ErrorKind::InvalidInput => {
+                let dir = File::open(dir)?;
+                open(format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), self.file()).into())
+            }
+            opened => opened,
+        }
+    }
+
+    /// The caller must hold the store. It can work without the socket, so an error is only logged.
+    pub(super) fn listen(self, dir: &Path) -> Option<UnixListener> {
+        self.remove(dir);
+        let file = self.file();
+        let listener = self.with_path(dir, UnixListener::bind).and_then(|listener| {
+            fs::set_permissions(dir.join(file), Permissions::from_mode(0o600))?;
+            listener.set_nonblocking(true)?;
+            Ok(listener)
+        });
+        let what = format!("cannot be created: commands will not find this {}", self.owner());
+        listener.inspect_err(|error| tracing::warn!(%error, "{file} {what}")).ok()
+    }
+
+    pub(super) fn remove(self, dir: &Path) {
+        let _there_is_none = fs::remove_file(dir.join(self.file()));
+    }
 }
 
 /// The events take turns with those of clients, and reach live subscriptions.

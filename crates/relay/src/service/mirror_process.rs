@@ -1,0 +1,95 @@
+//! The control socket of `zeolite-mirror`, which answers only `status`.
+//!
+//! It speaks the relay's protocol under another file name, because commands of every release take
+//! whatever listens on `control.sock` for a relay.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::bail;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::commands::Commands;
+use super::control::{MirrorSummary, PolicyRefusal, Problem, Request, Socket};
+use crate::http::Monitor;
+use crate::mirrors::{MirrorStatus, is_connected};
+use crate::server::Core;
+
+/// What `status` shows of a running `zeolite-mirror`. Other releases read it, so all fields have defaults.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct MirrorProcess {
+    pub version: String,
+    pub process: u32,
+    pub uptime_s: u64,
+    /// Set if the store rejects all events, or if a mirror is disconnected or incomplete.
+    pub fault: Option<String>,
+    pub mirrors: Vec<MirrorSummary>,
+    pub policy_refusals: Vec<PolicyRefusal>,
+    pub problems: Vec<Problem>,
+}
+
+impl MirrorProcess {
+    /// Whether `zeolite-mirror` runs on the store in `dir`.
+    pub fn is_running(dir: &Path) -> anyhow::Result<bool> {
+        Socket::Mirror.is_listening(dir)
+    }
+
+    /// Fails if no mirror answers in time.
+    pub fn ask(dir: &Path) -> anyhow::Result<Self> {
+        Socket::Mirror.ask_in_time(dir, &Request::Status)
+    }
+}
+
+/// Removes the socket when it is dropped, which must happen while the store is still locked.
+pub struct StatusSocket(PathBuf);
+
+impl StatusSocket {
+    /// Answers requests until the core stops.
+    pub fn open(core: &Core, mirrors: Vec<MirrorStatus>) -> Self {
+        let metrics = Arc::clone(&core.app().metrics);
+        let refusals = Arc::clone(&core.inherited().policy_refusals);
+        let monitor = Monitor::new(&metrics, Some(core), None);
+        let answer = move |request: Request| {
+            let Request::Status = request else { bail!("zeolite-mirror answers only `status`") };
+            monitor.report_faults();
+            Ok(json!(MirrorProcess {
+                version: env!("CARGO_PKG_VERSION").to_owned(),
+                process: std::process::id(),
+                uptime_s: metrics.started.elapsed().as_secs(),
+                fault: monitor.fault().or_else(|| mirrors.iter().find_map(fault)),
+                mirrors: mirrors.iter().map(MirrorSummary::new).collect(),
+                policy_refusals: refusals.list(),
+                problems: metrics.problems.list(),
+            }))
+        };
+        let listener = Socket::Mirror.listen(&core.config().db);
+        let stopping = core.stopping().clone();
+        core.spawn(async move {
+            let mut commands = Commands::default();
+            loop {
+                let (caller, request) = commands.next(listener.as_ref()).await;
+                caller.answer(request.and_then(&answer), &stopping).await;
+            }
+        });
+        Self(core.config().db.clone())
+    }
+}
+
+impl Drop for StatusSocket {
+    fn drop(&mut self) {
+        Socket::Mirror.remove(&self.0);
+    }
+}
+
+fn fault(mirror: &MirrorStatus) -> Option<String> {
+    let progress = mirror.progress.borrow();
+    let name = &mirror.settings.name;
+    // Without trouble, it is making its first connection or has finished its work.
+    if !is_connected(&progress) && progress.trouble.is_some() {
+        return Some(format!("mirror {name} is disconnected"));
+    }
+    progress.is_incomplete().then(|| format!("mirror {name} is incomplete"))
+}
