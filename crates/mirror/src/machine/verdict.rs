@@ -290,11 +290,11 @@ fn describe(cause: Cause, Observed { kept, count }: &Observed, settings: &Settin
             let names: Vec<String> = kept.iter().map(say).collect();
             format!("skipped {events} above the other relay's limit: {}", names.join(", "))
         }
-        Cause::RefusedThere => format!("the other side refuses {events}: {}", say(&kept[0])),
+        Cause::RefusedThere => format!("could not upload {events}: {}", say(&kept[0])),
         Cause::Protected => {
             format!("the copy lacks {events} that only the author may publish (NIP-70)")
         }
-        Cause::RefusedHere => format!("the rules here refuse {events}: {}", say(&kept[0])),
+        Cause::RefusedHere => format!("the local rules reject {events}: {}", say(&kept[0])),
         Cause::PrivateKinds => say(&kept[kept.len() - 1]),
         _ if *count > 1 => format!("{} (and {} more of this kind)", say(&kept[0]), count - 1),
         _ => say(&kept[0]),
@@ -305,16 +305,16 @@ fn describe(cause: Cause, Observed { kept, count }: &Observed, settings: &Settin
 fn say(observation: &Observation) -> String {
     match observation {
         Observation::Refused { span, text } => {
-            format!("{span} may be missing: the upstream refuses the request with \"{text}\"")
+            format!("{span} may be missing: the upstream rejects the request with \"{text}\"")
         }
         Observation::DeletionsRefused(text) => {
-            format!("deletions are not copied: the upstream refuses the request with \"{text}\"")
+            format!("deletions are not copied: the upstream rejects the request with \"{text}\"")
         }
         Observation::KindsRefused { kinds, text } => {
             let numbers: Vec<String> = kinds.iter().map(|kind| kind.0.to_string()).collect();
             let numbers = numbers.join(", ");
             format!(
-                "events of kind {numbers} are not read: the upstream refuses them with \"{text}\""
+                "events of kind {numbers} are not read: the upstream rejects them with \"{text}\""
             )
         }
         Observation::MentionsRefused => "it rejects requests for some kinds of mentions".into(),
@@ -341,31 +341,30 @@ fn say(observation: &Observation) -> String {
             format!("{} cannot be compared: \"{text}\"", Span::second(*second))
         }
         Observation::Contradicted(how) => {
-            format!("the upstream's NIP-77 sets are not whole: {how}")
+            format!("the upstream's NIP-77 sets are incomplete: {how}")
         }
-        Observation::LoginWanted(text) => format!("the relay wants a login: \"{text}\""),
-        Observation::LoginRefused(text) => format!("the relay refuses the login: \"{text}\""),
+        Observation::LoginWanted(text) => format!("the relay requires authentication: \"{text}\""),
+        Observation::LoginRefused(text) => format!("the relay rejects the key: \"{text}\""),
         Observation::Anonymous => {
-            "private messages (kinds 4 and 1059) need a login at most relays, and there was none"
-                .into()
+            "the relay may keep direct messages (kinds 4 and 1059) private".into()
         }
         Observation::Unprivileged => {
-            "the copy lacks the private messages (kinds 4 and 1059) of other people, if the \
+            "the copy lacks the direct messages (kinds 4 and 1059) of other people, if the \
              upstream has any: it shows none to this key"
                 .into()
         }
-        Observation::PrivateRefused(text) => format!("gift wraps are refused: \"{text}\""),
-        Observation::ShowedNothing => "the upstream has shown no event at all".into(),
+        Observation::PrivateRefused(text) => format!("requests for gift wraps fail: \"{text}\""),
+        Observation::ShowedNothing => "the upstream returned no events".into(),
         Observation::Skimmed => {
             "what was read before was only sampled, so back-dated events may be missing".into()
         }
         Observation::LocalFailed(text) => format!("the local side has failed: {text}"),
-        Observation::LiveRefused(text) => format!("the live subscription is refused: \"{text}\""),
+        Observation::LiveRefused(text) => format!("the live subscription is rejected: \"{text}\""),
         Observation::LiveSilent => "the relay sends nothing on the live subscription".into(),
         Observation::LiveDropped => "new events came faster than they could be passed on".into(),
         Observation::TooLarge { id, bytes } => format!("{id} ({bytes} bytes)"),
         Observation::NotAccepted { id, text } => {
-            format!("the event {id} was not taken: \"{text}\"")
+            format!("the event {id} was not accepted: \"{text}\"")
         }
         Observation::RefusedThere(text) | Observation::RefusedHere(text) => format!("\"{text}\""),
         Observation::Withheld(_) | Observation::ShowedEvents | Observation::Protected => {
@@ -375,12 +374,20 @@ fn say(observation: &Observation) -> String {
 }
 
 fn advice(cause: Cause, settings: &Settings) -> &'static str {
-    let has_key = settings.auth_key_file.is_some();
     match cause {
-        Cause::Login if has_key => "use a key that the relay admits, or kinds that need no login",
-        Cause::Login => "name a key with --auth-key-file, or kinds that need no login",
-        Cause::NoNegentropy | Cause::LargeSet => {
-            "leave out --mode negentropy, so that it is read page by page"
+        Cause::Login if settings.auth_key_file.is_some() => {
+            "use a key that the relay accepts; if it accepts none, which is strfry's default, omit \
+             --auth-key-file"
+        }
+        Cause::Login => {
+            "if the relay accepts your key, pass --auth-key-file; otherwise copy only public \
+             kinds, or import its export"
+        }
+        Cause::Contradicted if settings.mode != Mode::Negentropy => {
+            "nothing to do: pagination is used instead; --full tries NIP-77 again"
+        }
+        Cause::NoNegentropy | Cause::LargeSet | Cause::Contradicted => {
+            "omit --mode negentropy to allow pagination"
         }
         Cause::LocalFailure if settings.down_plugin.as_ref().is_some_and(|it| it != "none") => {
             "make sure that the down_plugin program answers every event and that the disk is not \
@@ -403,22 +410,14 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
             "if it has events, name kinds and authors in the filter: some relays ignore broad ones"
         }
         Cause::NotAccepted => "run the mirror again when that relay has recovered",
-        Cause::Contradicted if settings.mode == Mode::Negentropy => {
-            "leave out --mode negentropy, so that it is read page by page"
-        }
-        Cause::Contradicted => "nothing to do: it is read page by page; --full tries NIP-77 again",
         Cause::NotLive if settings.live_only => "run the mirror once without --live-only",
         Cause::NotLive => "nothing is lost: new events come with each comparison",
-        Cause::TooLarge => "raise that relay's limit for messages, or do without these events",
-        Cause::RefusedThere => "change the rules that refuse them, or do without these events",
-        Cause::Withheld | Cause::PrivateKinds if has_key => {
-            "to migrate an entire relay, add the key to its auth.privileged_pubkeys, or import \
-             its export"
-        }
-        Cause::Withheld => "they are usually private messages: log in with --auth-key-file",
+        Cause::TooLarge => "raise that relay's message size limit, then retry them with --full",
+        Cause::RefusedThere => "change the rules that reject them, then retry them with --full",
+        Cause::Withheld => "if they are direct messages, import an export of that relay",
         Cause::PrivateKinds => {
-            "log in with --auth-key-file; to migrate an entire relay, use a privileged key or its \
-             export"
+            "to copy them all, import the relay's export; a zeolite relay also serves them to the \
+             keys in its auth.privileged_pubkeys"
         }
         Cause::NoDeletions => "mirror kind 5 from another relay, or deleted events stay here",
         Cause::RefusedKinds => {
@@ -429,7 +428,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
             "if you trust that relay, name it with --from, add --trust, and copy into a store (--db)"
         }
         Cause::RefusedHere => {
-            "change those rules, or do without these events; --all-authors lifts policy.authors_only"
+            "change those rules (--all-authors lifts policy.authors_only), then retry with --full"
         }
         // Only a collector reports these causes, and it gives its own advice.
         Cause::NotRestored
