@@ -109,7 +109,8 @@ pub enum Command {
     Retention(RetentionArgs),
     /// Show whether the relay is running, and the health of the relay and its mirrors
     ///
-    /// The exit code is 3 if the relay is not running or is unhealthy.
+    /// If zeolite-mirror is running on the store instead, this shows its state. The exit code
+    /// describes only the relay: it is 3 if the relay is not running or is unhealthy.
     Status {
         /// Print the result as a JSON object
         #[arg(long)]

@@ -35,6 +35,7 @@ use crate::args::{Cli, Command, Settings};
 use zeolite_relay::config::{self, Config, Resolved};
 use zeolite_relay::data_dir;
 use zeolite_relay::service::control::RunningRelay;
+use zeolite_relay::service::mirror_process::MirrorProcess;
 use zeolite_relay::service::{self, Loader};
 use zeolite_relay::system::{crash, permissions};
 
@@ -169,9 +170,11 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
 fn running_relay(config: &Config) -> anyhow::Result<RunningRelay> {
     RunningRelay::find(&config.db)?.with_context(|| {
         let db = config.db.display();
-        format!(
-            "no relay is running on the store {db}; pass the same --config or --db as the relay"
-        )
+        let advice = match MirrorProcess::is_running(&config.db) {
+            Ok(true) => "zeolite-mirror is using it, and answers only `status`",
+            _ => "pass the same --config or --db as the relay",
+        };
+        format!("no relay is running on the store {db}; {advice}")
     })
 }
 

@@ -26,11 +26,12 @@ use zeolite_relay::data_dir::is_for_members;
 use zeolite_relay::metrics::Metrics;
 use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, mirror_into, upload_warning};
 use zeolite_relay::server::{Core, Role};
+use zeolite_relay::service::mirror_process::StatusSocket;
 use zeolite_relay::system::log::Log;
 use zeolite_relay::system::{crash, make_room_for_upstreams, permissions};
 use zeolite_store::DATA_FILE;
 
-use self::args::CommandLine;
+use self::args::{CommandLine, Detail};
 use self::dry_restore::TemporaryCopy;
 use self::outcome::{MirrorOutcome, RunOutcome};
 use self::read_only::DryRunStore;
@@ -59,11 +60,11 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
     crash::explain(FAILED);
     let Selection { mirrors, notes } = selection;
     let run = Run { cli, budget: &config.upstreams, start: Instant::now() };
-    // The reports say what matters, so the log is for warnings unless it is configured.
-    let is_default = config.log == Config::default().log;
-    let log = if is_default { "warn" } else { &config.log }.to_owned();
+    let log = log_filter(cli, config).to_owned();
     let _flushed_at_the_end = Log::start(&Config { log, ..config.clone() })?;
-    notes.iter().for_each(terminal::say);
+    if cli.detail != Detail::Quiet {
+        notes.iter().for_each(terminal::say);
+    }
     warn_of_uploads(config, &mirrors);
     let only_sends = mirrors.iter().all(|mirror| !mirror.dir.is_down());
     if cli.into.is_none() && only_sends && !config.db.join(DATA_FILE).exists() {
@@ -95,6 +96,18 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
     // A look-up of a host name may still be under way.
     runtime.shutdown_background();
     ended?.report()
+}
+
+/// The reports say what matters, so the log is for warnings unless it is configured.
+fn log_filter<'c>(cli: &CommandLine, config: &'c Config) -> &'c str {
+    if config.log != Config::default().log {
+        &config.log
+    } else if cli.detail == Detail::Quiet && cli.once && config.log_file.is_none() {
+        // A failed run has its summary. A live mirror reports failures only as warnings.
+        "error"
+    } else {
+        "warn"
+    }
 }
 
 fn warn_of_uploads(config: &Config, mirrors: &[Settings]) {
@@ -177,6 +190,7 @@ impl Run<'_> {
             let watching = reporter.clone().watch(status.clone());
             watchers.spawn_on(ended.clone().run_until_cancelled_owned(watching), runtime.handle());
         }
+        let _removed_at_the_end = core.map(|core| StatusSocket::open(core, statuses.clone()));
         self.monitor(&statuses, runtime, core)?;
         let failed = core.map(|core| core.failed.clone()).unwrap_or_default();
         let running = self.run_all(mirrors, &reporter, &stop);

@@ -1,4 +1,4 @@
-//! `status`: a few lines on the relay of a store.
+//! `status`: a few lines on the relay, or the `zeolite-mirror`, that runs on a store.
 
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use zeolite_relay::service::control::{
     AccessSummary, Audience, CollectorSummary, MirrorSummary, PolicyRefusal, Problem, RelayStatus,
     RunningRelay, Severity, UpstreamSummary,
 };
+use zeolite_relay::service::mirror_process::MirrorProcess;
 
 use super::restore_lines::{restore_lines, time_left};
 use super::store::open_to_read;
@@ -24,6 +25,9 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
     let stats = open_to_read(config)?.stats()?;
     let relay = RunningRelay::find(&config.db)?.map(|relay| relay.status());
     let status = relay.as_ref().and_then(|status| status.as_ref().ok());
+    let has_mirror = relay.is_none() && MirrorProcess::is_running(&config.db)?;
+    let mirror = has_mirror.then(|| ask_mirror(config));
+    // Scripts rely on this and on the exit code to tell whether clients are served.
     let fault = match &relay {
         None => Some("no relay runs on this store".to_owned()),
         Some(Ok(status)) => status.fault.clone(),
@@ -45,13 +49,15 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
             "events": stats.events,
             "file_bytes": stats.file_bytes,
             "relay": status,
+            "mirror": mirror,
         }))?;
     } else {
         let mut lines = Vec::new();
-        match status {
-            Some(status) => lines.extend(relay_lines(status)),
-            None if relay.is_some() => lines.push(("relay", "running".to_owned())),
-            None => lines.push(("relay", "not running".to_owned())),
+        match (status, &mirror) {
+            (Some(status), _) => lines.extend(relay_lines(status)),
+            (_, Some(mirror)) => lines.extend(process_lines(mirror)),
+            _ if relay.is_some() => lines.push(("relay", "running".to_owned())),
+            _ => lines.push(("relay", "not running".to_owned())),
         }
         if relay.is_some() {
             lines.push(("health", fault.clone().unwrap_or_else(|| health(problems))));
@@ -65,6 +71,11 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         lines.extend(status.iter().flat_map(|status| &status.mirrors).flat_map(mirror_lines));
         lines.extend(status.iter().flat_map(|status| &status.policy_refusals).map(refusal_line));
         lines.extend(problems.iter().flat_map(problem_lines));
+        if let Some(mirror) = &mirror {
+            lines.extend(mirror.mirrors.iter().flat_map(mirror_lines));
+            lines.extend(mirror.policy_refusals.iter().map(refusal_line));
+            lines.extend(mirror.problems.iter().flat_map(problem_lines));
+        }
         // A relay of an earlier release has warnings and no problems.
         let warnings =
             status.iter().flat_map(|status| &status.warnings).filter(|_| problems.is_empty());
@@ -74,6 +85,15 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         }
     }
     Ok(if fault.is_none() { Exit::Done } else { Exit::Findings })
+}
+
+/// A mirror that does not answer is reported with nothing but that fault.
+fn ask_mirror(config: &Config) -> MirrorProcess {
+    MirrorProcess::ask(&config.db).unwrap_or_else(|error| {
+        let mut unknown = MirrorProcess::default();
+        unknown.fault = Some(format!("unknown; the mirror is busy or stopping: {error:#}"));
+        unknown
+    })
 }
 
 /// Says how the configuration differs from what is in force.
@@ -125,6 +145,17 @@ fn relay_lines(status: &RelayStatus) -> [Line; 3] {
     ]
 }
 
+fn process_lines(mirror: &MirrorProcess) -> [Line; 2] {
+    let MirrorProcess { version, process, fault, problems, .. } = mirror;
+    let mut running = "zeolite-mirror is running".to_owned();
+    if !version.is_empty() {
+        let uptime = HumanDuration(Duration::from_secs(mirror.uptime_s));
+        running =
+            format!("zeolite-mirror, running for {uptime}, version {version}, process {process}");
+    }
+    [("service", running), ("health", fault.clone().unwrap_or_else(|| health(problems)))]
+}
+
 /// For a relay whose `/health` answers 200.
 fn health(problems: &[Problem]) -> String {
     let errors = problems.iter().filter(|problem| problem.severity == Severity::Error);
@@ -173,8 +204,9 @@ fn mirror_lines(mirror: &MirrorSummary) -> Vec<Line> {
     let MirrorSummary { name, state, stored, sent, refused_down, refused_up, .. } = mirror;
     let mut details = Vec::new();
     if refused_down + refused_up > 0 {
-        details
-            .push(format!("refused: {refused_down} on the way down, {refused_up} on the way up"));
+        details.push(format!(
+            "rejected: {refused_down} when downloading, {refused_up} when uploading"
+        ));
     }
     details.extend(mirror.last_trouble.iter().map(|why| format!("last trouble: {why}")));
     details.extend(mirror.missing.iter().map(|what| format!("missing: {what}")));

@@ -66,7 +66,9 @@ const USAGE: &str = "zeolite-mirror [OPTIONS] --from <URL> <--db <DIR>|--into <U
 const FROM_HELP: &str = "Upstream relay to mirror, ws:// or wss:// (repeatable). With --people, a \
                          relay to fetch their relay lists from";
 
-const VERBOSE_HELP: &str = "With --people, show all counts, relays and notes in the summary";
+const VERBOSE_HELP: &str = "Show every phase, and all counts, relays and notes in the summary";
+
+const QUIET_HELP: &str = "Print no progress, and no summary unless the run fails; for cron jobs";
 
 /// The settings of `[upstreams]`, and their flags.
 const BUDGET_FLAGS: [(&str, &str); 2] =
@@ -130,6 +132,7 @@ fn setting_arg(Setting { name, help, accepts, default, .. }: Setting<'_>) -> Arg
 }
 
 pub(crate) fn command() -> clap::Command {
+    let quiet = Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help(QUIET_HELP);
     // The configuration may name the upstreams and the store.
     let command = MirrorCli::command()
         .override_usage(USAGE)
@@ -141,6 +144,7 @@ pub(crate) fn command() -> clap::Command {
             }
         })
         .arg(Arg::new("verbose").long("verbose").action(ArgAction::SetTrue).help(VERBOSE_HELP))
+        .arg(quiet.conflicts_with_all(["verbose", "json", "dry_run"]))
         .mut_group("local", |group| group.required(false))
         .args(flag_settings(&mut Settings::default()).into_iter().map(setting_arg))
         .args(flag_settings(&mut Budget::default()).into_iter().map(setting_arg));
@@ -165,6 +169,14 @@ fn is_list(text: &str) -> bool {
     !first.contains('?') && (!has_path || rest.contains("://"))
 }
 
+/// How much the text reports say.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Detail {
+    Quiet,
+    Short,
+    Verbose,
+}
+
 /// Any command line of the program. It may leave the mirrors and the store to the configuration.
 pub(super) struct CommandLine {
     /// The mirror of `--from`. It is valid, and [`Settings::complete`] has yet to name it.
@@ -179,7 +191,7 @@ pub(super) struct CommandLine {
     /// The values of `--set`, and then the settings that `--sockets` and `--memory` stand for.
     pub(super) set: Vec<String>,
     pub(super) json: bool,
-    pub(super) verbose: bool,
+    pub(super) detail: Detail,
     pub(super) listen: Option<SocketAddr>,
 }
 
@@ -210,6 +222,13 @@ impl CommandLine {
         }
         let mut set: Vec<String> = texts(matches, "set").map(str::to_owned).collect();
         set.extend(read_budget(matches)?);
+        let detail = if matches.get_flag("quiet") {
+            Detail::Quiet
+        } else if matches.get_flag("verbose") {
+            Detail::Verbose
+        } else {
+            Detail::Short
+        };
         Ok(Self {
             db: matches.get_one("db").cloned(),
             into,
@@ -220,7 +239,7 @@ impl CommandLine {
             config: matches.get_one("config").cloned(),
             set,
             json: matches.get_flag("json"),
-            verbose: matches.get_flag("verbose"),
+            detail,
             listen: matches.get_one("listen").copied(),
             mirror: has_upstream.then_some(settings),
         })

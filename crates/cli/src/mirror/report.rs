@@ -2,6 +2,8 @@
 
 mod collection;
 mod json;
+mod notes;
+mod numbers;
 mod people;
 mod text;
 
@@ -11,16 +13,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
-use zeolite_mirror::{Cause, Counts, End, Phase, Progress};
+use zeolite_mirror::{Cause, Counts, End, Phase, Progress, Settings};
 use zeolite_relay::mirrors::MirrorStatus;
 
-use self::people::Detail;
-use super::args::CommandLine;
+use super::args::{CommandLine, Detail};
 use super::outcome::RunOutcome;
 use crate::commands::restore_lines::time_left;
 use crate::commands::terminal;
 
-/// Time between two lines where there is no terminal, unless the phase changes.
+/// Time before the first progress line, and between two lines, where there is no terminal.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
@@ -51,52 +52,48 @@ impl Reporter {
         };
         let form = if cli.json {
             Form::Json
-        } else if std::io::stderr().is_terminal() {
+        } else if std::io::stderr().is_terminal() && cli.detail != Detail::Quiet {
             Form::Bar(terminal::progress_bar(Some(0), template))
         } else {
             Form::Lines
         };
-        let detail = if cli.verbose { Detail::Verbose } else { Detail::Short };
-        Self { form, detail, statuses: statuses.into(), start }
+        Self { form, detail: cli.detail, statuses: statuses.into(), start }
     }
 
     /// Shows the progress of one of the mirrors until it is gone.
     pub(super) async fn watch(self, mut status: MirrorStatus) {
-        let name = (self.statuses.len() > 1).then_some(status.settings.name.as_str());
+        if self.detail == Detail::Quiet {
+            return;
+        }
+        let settings = &status.settings;
+        let name = (self.statuses.len() > 1).then_some(settings.name.as_str());
         let prefix = name.map(|name| format!("{name}: ")).unwrap_or_default();
-        let mut last: Option<(Phase, Instant)> = None;
+        let mut last_phase = Phase::default();
+        let mut last_line = self.start;
+        let mut shows_trouble = false;
         let mut told = HashSet::new();
-        // A collector that stays live has no summary for a long time.
-        let mut owes_overview = !status.settings.once && !status.settings.dry_run;
-        let is_short = self.detail == Detail::Short && !status.settings.people.is_empty();
         while status.progress.changed().await.is_ok() {
             let progress = status.progress.borrow_and_update().clone();
-            let is_due = last.is_none_or(|(phase, shown)| {
-                phase != progress.phase || shown.elapsed() >= LINE_EVERY
-            });
+            let is_live = progress.phase == Phase::Live && !settings.once && !settings.dry_run;
+            let is_new_phase = std::mem::replace(&mut last_phase, progress.phase) != progress.phase;
+            let is_due = last_line.elapsed() >= LINE_EVERY
+                || (is_new_phase && (is_live || self.detail == Detail::Verbose))
+                || (shows_trouble && progress.trouble.is_none());
             let seconds = self.seconds();
-            if let (Phase::Live, Some(found)) = (progress.phase, &progress.collection)
-                && std::mem::take(&mut owes_overview)
-            {
-                let mut lines = vec![format!("{}: caught up", status.settings.name)];
-                lines.extend(people::verdicts(found, self.detail));
-                if is_short {
-                    lines.extend(people::advice(found, &progress.findings));
-                    told.extend(progress.findings.iter().map(|finding| finding.cause.name()));
-                } else {
-                    lines.push(collection::overview(found, true));
-                }
-                self.tell(&lines.join("\n"));
-            }
-            self.tell_notes(&prefix, &progress, &mut told);
             match &self.form {
                 Form::Bar(bar) => self.draw(bar, seconds),
-                Form::Lines if !is_due => continue,
-                Form::Lines => terminal::say(prefix.clone() + &text::line(&progress, seconds)),
+                Form::Lines if is_due && progress.phase != Phase::Finished => {
+                    terminal::say(prefix.clone() + &text::line(&progress, seconds));
+                    last_line = Instant::now();
+                    shows_trouble = progress.trouble.is_some();
+                }
+                Form::Lines => {}
                 // The mirror continues if standard output is closed.
                 Form::Json => _ = terminal::print(json::progress(name, &progress, seconds)),
             }
-            last = Some((progress.phase, Instant::now()));
+            if is_live && self.has_text_summary() {
+                self.tell_news(&prefix, settings, &progress, &mut told);
+            }
         }
     }
 
@@ -120,12 +117,12 @@ impl Reporter {
             let left = time_left(progress.time_left.map(|time| time.as_secs()));
             match &progress.collection {
                 Some(found) => {
-                    format!("{phase}: {stored} stored{left}, {}", collection::brief(found))
+                    format!("{phase}: {stored} downloaded{left}, {}", collection::brief(found))
                 }
                 None => format!("{phase} {rate:.0}/s{left}"),
             }
         } else {
-            format!("{stored} stored, {rate:.0}/s, mirrors: {}", self.phases())
+            format!("{stored} downloaded, {rate:.0}/s, mirrors: {}", self.phases())
         });
     }
 
@@ -138,27 +135,42 @@ impl Reporter {
         groups.map(|group| format!("{} {}", group.len(), group[0])).collect::<Vec<_>>().join(", ")
     }
 
-    /// Prints each note of a live mirror once. Failures, and events that are too large, are warnings of
-    /// the log.
-    fn tell_notes(&self, prefix: &str, progress: &Progress, told: &mut HashSet<&'static str>) {
-        let notes =
-            progress.findings.iter().filter(|it| !it.is_failure && it.cause != Cause::TooLarge);
-        for note in notes.filter(|it| progress.phase == Phase::Live && told.insert(it.cause.name()))
-        {
-            self.tell(&format!("{prefix}{}", text::finding(note)));
+    /// A live mirror has no summary for a long time, so this prints each of its topics once.
+    fn tell_news(
+        &self,
+        prefix: &str,
+        settings: &Settings,
+        progress: &Progress,
+        told: &mut HashSet<&'static str>,
+    ) {
+        let is_verbose = self.detail == Detail::Verbose;
+        if let Some(found) = progress.collection.as_deref().filter(|_| told.insert("overview")) {
+            let mut lines = vec![format!("{}: caught up", settings.name)];
+            lines.extend(people::verdicts(found, self.detail));
+            if is_verbose {
+                lines.push(collection::overview(found, true));
+            } else {
+                lines.extend(notes::urgent(settings, &progress.findings, Some(found)));
+                told.extend(progress.findings.iter().map(|finding| finding.cause.name()));
+            }
+            self.say(&lines.join("\n"));
+        }
+        for note in &progress.findings {
+            let is_logged = note.is_failure || note.cause == Cause::TooLarge;
+            let is_wanted = is_verbose || notes::urgent_causes(settings).contains(&note.cause);
+            if is_wanted && !is_logged && told.insert(note.cause.name()) {
+                self.say(&format!("{prefix}{}", notes::with_advice(note)));
+            }
+        }
+        let note = notes::direct_messages(&progress.findings);
+        if let Some(note) = note.filter(|_| !is_verbose && told.insert("direct messages")) {
+            self.say(&format!("{prefix}{note}"));
         }
     }
 
     /// Reports a mirror that has failed while others go on, possibly for ever.
     pub(super) fn tell_early_failure(&self, name: &str, end: &End) {
         self.say(&format!("{name} has ended: {}", text::one_line(&end.to_string())));
-    }
-
-    /// Prints what the JSON reports have as members.
-    fn tell(&self, text: &str) {
-        if !matches!(self.form, Form::Json) {
-            self.say(text);
-        }
     }
 
     fn say(&self, text: &str) {
@@ -179,7 +191,9 @@ impl Reporter {
         if let Form::Bar(bar) = &self.form {
             bar.finish_and_clear();
         }
-        terminal::say(text::summary(outcome, self.seconds(), self.detail));
+        if self.detail != Detail::Quiet || outcome.end() != End::Converged {
+            terminal::say(text::summary(outcome, self.seconds(), self.detail));
+        }
         Ok(())
     }
 

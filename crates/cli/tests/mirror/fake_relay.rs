@@ -33,6 +33,8 @@ pub(crate) struct Behaviour {
     pub(crate) set_events_max: Option<usize>,
     /// A filter with more kinds gets a notice and an `EOSE`.
     pub(crate) kinds_max: Option<usize>,
+    /// Its NIP-77 sets list events of this kind, but no REQ returns them.
+    pub(crate) withheld_kind: Option<u64>,
     pub(crate) ignores_until: bool,
     pub(crate) omits_eose: bool,
 }
@@ -158,7 +160,7 @@ fn answer(
             if behaviour.ignores_until {
                 filter.as_object_mut().expect("a filter").remove("until");
             }
-            let mut replies = stored(id, &filter, &state.events);
+            let mut replies = stored(id, &filter, &state.events, behaviour.withheld_kind);
             state.served += replies.len() - 1;
             replies.pop_if(|_| behaviour.omits_eose);
             replies
@@ -182,8 +184,9 @@ fn answer(
     }
 }
 
-fn stored(id: &Value, filter: &Value, events: &[Value]) -> Vec<Value> {
+fn stored(id: &Value, filter: &Value, events: &[Value], withheld_kind: Option<u64>) -> Vec<Value> {
     let mut found: Vec<_> = matches(filter, events).collect();
+    found.retain(|event| event["kind"].as_u64() != withheld_kind);
     found.sort_by_key(|event| (Reverse(at(event)), id_of(event)));
     let limit = filter["limit"].as_u64().map_or(PAGE, |limit| PAGE.min(limit as usize));
     let events = found.into_iter().take(limit).map(|event| json!(["EVENT", id, event]));

@@ -47,7 +47,7 @@ fn incomplete_mirror_says_what_is_missing_why_and_what_to_try() {
     let until = jiff::Timestamp::from_second(BASE as i64 + 212).unwrap();
     let what = format!("events created until {until} may be missing: the upstream ignores `until`");
     let ran = Mirror::new().0.run(&format!("--once --db db --from {}", upstream.url));
-    assert_eq!((ran.code, ran.count("stored")), (1, 500), "{ran:?}");
+    assert!(ran.code == 1 && ran.stderr.contains("\n500 downloaded, "), "{ran:?}");
     assert!(
         ran.stderr.contains(&format!("missing: {what}")) && ran.stderr.contains("next: "),
         "{ran:?}"
@@ -90,8 +90,10 @@ fn private_messages_are_named_and_a_privileged_key_moves_them() {
 fn filter_without_deletions_says_so_once() {
     let upstream = upstream(Behaviour::default(), &notes(85, BASE, 5));
     for (kinds, times) in [("1", 1), ("1,5", 0)] {
-        let flags =
-            format!("--once --db db --from {} --filter {{\"kinds\":[{kinds}]}}", upstream.url);
+        let flags = format!(
+            "--once --verbose --db db --from {} --filter {{\"kinds\":[{kinds}]}}",
+            upstream.url
+        );
         let ran = Mirror::new().0.ok(&flags);
         assert_eq!(ran.stderr.matches("deletions are not copied").count(), times, "{ran:?}");
     }

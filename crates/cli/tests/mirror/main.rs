@@ -31,6 +31,8 @@ mod reload;
 mod retention;
 mod shared_connections;
 mod sizes;
+mod status;
+mod summary;
 mod support;
 mod tcp_server;
 mod tls;

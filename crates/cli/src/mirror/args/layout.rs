@@ -16,7 +16,7 @@ const GROUPS: [(&str, &[&str]); 10] = [
     ("Write policy", &["trust", "all_authors", "down_plugin", "up_plugin"]),
     ("Network", &["proxy", "ca", "timeout_s"]),
     ("Tuning", &["mode", "audit_s", "sockets_max", "memory_bytes_max"]),
-    ("Output and monitoring", &["json", "verbose", "listen", "name"]),
+    ("Output and monitoring", &["json", "verbose", "quiet", "listen", "name"]),
 ];
 
 /// Puts every flag under its heading.

@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use indicatif::HumanBytes;
 use zeolite_mirror::{Collection, UpstreamReport, UpstreamState};
 
+use super::numbers::rows;
 use super::text::one_line;
 
 /// Relays in one list.
@@ -20,7 +21,7 @@ pub(super) fn brief(collection: &Collection) -> String {
 }
 
 /// As in "3 relays: 2 complete, 1 dead".
-pub(super) fn relays(collection: &Collection) -> String {
+fn relays(collection: &Collection) -> String {
     counted(collection.upstreams.len() as u64, "relay", "relays") + &states(collection)
 }
 
@@ -28,7 +29,7 @@ pub(super) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", noun(count, one, many))
 }
 
-fn noun<'w>(count: u64, one: &'w str, many: &'w str) -> &'w str {
+pub(super) fn noun<'w>(count: u64, one: &'w str, many: &'w str) -> &'w str {
     if count == 1 { one } else { many }
 }
 
@@ -44,25 +45,29 @@ fn states(collection: &Collection) -> String {
 pub(super) fn overview(collection: &Collection, knows_bytes: bool) -> String {
     let mut lines = totals(collection, knows_bytes);
     lines.extend(sources(collection));
-    for state in [UpstreamState::Behind, UpstreamState::Refused, UpstreamState::Dead] {
-        lines.extend(failures(collection, state));
-    }
+    lines.extend(failures(collection));
     lines.extend(advice(collection));
     lines.join("\n")
+}
+
+/// The relays that were not read completely, by state.
+pub(super) fn failures(collection: &Collection) -> Vec<String> {
+    let states = [UpstreamState::Behind, UpstreamState::Refused, UpstreamState::Dead];
+    states.into_iter().flat_map(|state| failed_relays(collection, state)).collect()
 }
 
 fn totals(collection: &Collection, knows_bytes: bool) -> Vec<String> {
     let relay_count = collection.upstreams.len() as u64;
     let relays = format!("{}{}", noun(relay_count, "relay", "relays"), states(collection));
-    let rows = [
+    let mut lines = rows(&[
+        (collection.context_stored, "downloaded as context"),
+        (collection.context_missing, "wanted as context, but on no relay"),
         (collection.people, noun(collection.people, "person", "people")),
         (collection.people_without_list, "without a usable relay list"),
         (relay_count, relays.as_str()),
-        (collection.urls_left_out, "entries of lists left out: no URLs, or too many"),
+        (collection.urls_left_out, "skipped in relay lists: not a URL, or over the limit"),
         (collection.urls_malformed, "of them malformed"),
-    ];
-    let rows = rows.into_iter().filter(|(count, _)| *count > 0);
-    let mut lines: Vec<String> = rows.map(|(count, what)| format!("{count:>12} {what}")).collect();
+    ]);
     if let Some(count) = collection.single_copies {
         lines.push(format!("{count:>12} of the new events were on one relay only"));
     }
@@ -82,10 +87,10 @@ fn sources(collection: &Collection) -> Vec<String> {
     let has_sent = sources.iter().any(|upstream| upstream.sent > 0);
     let would_send = sources.iter().any(|upstream| !upstream.would_send.is_empty());
     let columns: [(&str, bool, fn(&UpstreamReport) -> u64); 5] = [
-        ("new events", true, |upstream| upstream.stored),
+        ("downloaded", true, |upstream| upstream.stored),
         ("only there", collection.single_copies.is_some(), |upstream| upstream.single_copies),
-        ("sent there", has_sent, |upstream| upstream.sent),
-        ("would send", would_send, |upstream| upstream.would_send.len() as u64),
+        ("uploaded", has_sent, |upstream| upstream.sent),
+        ("to upload", would_send, |upstream| upstream.would_send.len() as u64),
         ("people", collection.people > 0, |upstream| upstream.people),
     ];
     let columns = || columns.iter().filter(|(_, is_shown, _)| *is_shown);
@@ -97,7 +102,7 @@ fn sources(collection: &Collection) -> Vec<String> {
 }
 
 /// The relays in this state with their reasons: named ones first, then those with the most people.
-fn failures(collection: &Collection, state: UpstreamState) -> Vec<String> {
+fn failed_relays(collection: &Collection, state: UpstreamState) -> Vec<String> {
     let mut failed: Vec<_> = collection.upstreams.iter().filter(|it| it.state == state).collect();
     failed.sort_by_key(|it| Reverse((it.is_named, it.has_answered, it.people)));
     bounded_list(format!("{}:", state.name()), &failed, |upstream| {

@@ -1,12 +1,11 @@
 //! The lines of progress and the summary, for people.
 
-use zeolite_mirror::{
-    Cause, Collection, End, Finding, Phase, Progress, Summary, UpstreamReport, UpstreamState,
-};
+use std::slice;
+
+use zeolite_mirror::{Cause, End, Phase, Progress, UpstreamReport, UpstreamState};
 
 use super::collection::{self, counted};
-use super::moved;
-use super::people::{self, Detail};
+use super::{Detail, moved, notes, numbers, people};
 use crate::commands::restore_lines::time_left;
 use crate::mirror::outcome::{MirrorOutcome, RunOutcome};
 
@@ -14,27 +13,24 @@ use crate::mirror::outcome::{MirrorOutcome, RunOutcome};
 const QUOTED_CHARS_MAX: usize = 300;
 
 pub(super) fn line(progress: &Progress, seconds: f64) -> String {
-    let Progress { phase, counts, need_waiting, have_waiting, trouble, .. } = progress;
-    let rate = moved(counts) as f64 / seconds;
-    let left = time_left(progress.time_left.map(|time| time.as_secs()));
-    let found = progress.collection.as_deref().map(|it| format!("; {}", collection::brief(it)));
-    // The summary that follows has the cause of a failure.
-    let is_explained = *phase == Phase::Finished && progress.is_incomplete();
-    let trouble = trouble.as_ref().filter(|_| !is_explained);
-    let trouble = trouble.map(|trouble| format!("; {trouble}")).unwrap_or_default();
-    format!(
-        "{}: {} stored, {} sent, {need_waiting} to fetch, {have_waiting} to send, \
-         {rate:.0} events/s{left}{}{trouble}",
-        phase.name(),
-        counts.stored,
-        counts.sent,
-        found.unwrap_or_default(),
-    )
-}
-
-pub(super) fn finding(finding: &Finding) -> String {
-    let label = if finding.is_failure { "missing" } else { "note" };
-    format!("{label}: {}\n  next: {}", finding.what, finding.advice)
+    let Progress { phase, counts, findings, .. } = progress;
+    let rate = if *phase == Phase::CatchUp { moved(counts) as f64 / seconds } else { 0.0 };
+    let figures = [
+        (counts.stored, "downloaded"),
+        (counts.accepted, "uploaded"),
+        (numbers::rejected(counts, findings), "rejected"),
+        (progress.need_waiting, "to download"),
+        (progress.have_waiting, "to upload"),
+        (rate as u64, "events/s"),
+    ];
+    let mut line = phase.name().to_owned();
+    for (at, (count, what)) in figures.iter().filter(|(count, _)| *count > 0).enumerate() {
+        line += &format!("{} {count} {what}", if at == 0 { ':' } else { ',' });
+    }
+    line += &time_left(progress.time_left.map(|time| time.as_secs()));
+    line.extend(progress.collection.as_deref().map(|it| format!("; {}", collection::brief(it))));
+    line.extend(progress.trouble.as_deref().map(|trouble| format!("; {}", one_line(trouble))));
+    line
 }
 
 /// Shortens a stranger's text, and keeps it from forging further rows. The terminal's printer escapes
@@ -46,83 +42,128 @@ pub(super) fn one_line(text: &str) -> String {
 }
 
 pub(super) fn summary(outcome: &RunOutcome, seconds: f64, detail: Detail) -> String {
-    let has_several = outcome.mirrors.len() > 1;
+    let mirrors = &outcome.mirrors;
+    let has_several = mirrors.len() > 1;
     let mut lines = Vec::new();
-    let mut findings = Vec::new();
-    let mut is_short = false;
     if has_several {
-        let verdicts: Vec<String> = outcome.mirrors.iter().map(verdict).collect();
-        let failed = outcome.mirrors.iter().filter(|it| !it.summary.end.is_success()).count();
-        let verdict = match &verdicts[..] {
-            _ if failed > 0 => format!("incomplete: {failed} of {} mirrors failed", verdicts.len()),
-            [first, others @ ..] if others.iter().all(|other| other == first) => first.clone(),
-            _ => "finished".to_owned(),
-        };
-        lines.push(format!("all {} mirrors: {verdict}", verdicts.len()));
+        lines.push(format!("all {} mirrors: {}", mirrors.len(), verdict(mirrors)));
+        lines.push(numbers::totals(mirrors));
     }
-    for mirror in &outcome.mirrors {
-        let settings = &mirror.settings;
-        lines.push(if has_several || settings.is_collector() {
-            format!("{}: {}", settings.name, verdict(mirror))
-        } else {
-            format!("{}: {}", settings.url, verdict(mirror))
-        });
-        if let Some(collection) = mirror.collection().filter(|_| !settings.people.is_empty()) {
-            lines.extend(people::verdicts(collection, detail));
-            if detail == Detail::Short {
-                lines.extend(short_part(mirror, collection));
-                is_short = true;
-                continue;
-            }
+    for mirror in mirrors {
+        let is_in_totals = mirror.summary.end.is_success() && mirror.settings.people.is_empty();
+        if !has_several || !is_in_totals || detail == Detail::Verbose {
+            lines.extend(section(mirror, has_several, detail));
         }
-        lines.extend(count_rows(mirror));
-        let prefix = if has_several { format!("{}: ", settings.name) } else { String::new() };
-        findings.extend(mirror.findings().iter().map(|it| prefix.clone() + &finding(it)));
     }
-    if !is_short {
-        let moved: u64 = outcome.mirrors.iter().map(|mirror| moved(&mirror.summary.counts)).sum();
+    let found = outcome.collection();
+    if detail == Detail::Verbose {
+        let moved: u64 = mirrors.iter().map(|mirror| moved(&mirror.summary.counts)).sum();
         lines.push(format!("{:>12.0} events/s in {seconds:.2} s", moved as f64 / seconds));
-        lines.extend(
-            outcome.collection().map(|found| collection::overview(&found, outcome.knows_bytes())),
-        );
+        lines.extend(found.map(|found| collection::overview(&found, outcome.knows_bytes())));
+    } else if mirrors.iter().all(|it| it.settings.people.is_empty()) {
+        lines.extend(found.iter().flat_map(collection::failures));
     }
-    lines.extend(findings);
-    let upstreams: Vec<_> = outcome.mirrors.iter().flat_map(MirrorOutcome::upstreams).collect();
+    for mirror in mirrors {
+        let prefix =
+            if has_several { format!("{}: ", mirror.settings.name) } else { String::new() };
+        lines.extend(explanations(mirror, detail).iter().map(|text| format!("{prefix}{text}")));
+    }
+    if detail != Detail::Verbose && outcome.is_success() {
+        let findings: Vec<_> = mirrors.iter().flat_map(MirrorOutcome::findings).cloned().collect();
+        lines.extend(notes::direct_messages(&findings).map(str::to_owned));
+    }
+    let upstreams: Vec<_> = mirrors.iter().flat_map(MirrorOutcome::upstreams).collect();
     without_repeated_causes(&lines.join("\n"), &upstreams)
 }
 
+/// The verdict and the numbers of one mirror.
+fn section(mirror: &MirrorOutcome, has_others: bool, detail: Detail) -> Vec<String> {
+    let settings = &mirror.settings;
+    let name = match settings.upstreams() {
+        _ if has_others || !settings.people.is_empty() => settings.name.clone(),
+        [only] => only.to_string(),
+        several => format!("{} relays", several.len()),
+    };
+    let mut lines = vec![format!("{name}: {}", verdict(slice::from_ref(mirror)))];
+    lines.extend(mirror.collection().into_iter().flat_map(|it| people::verdicts(it, detail)));
+    lines.push(numbers::totals(slice::from_ref(mirror)));
+    if let Some(collection) = mirror.collection().filter(|_| settings.restore) {
+        lines.extend(numbers::rows(&[
+            (collection.held_back, "held back"),
+            (collection.kept_private, "private or protected, never restored"),
+        ]));
+    }
+    if detail == Detail::Verbose {
+        lines.extend(numbers::details(mirror));
+    }
+    lines
+}
+
+/// The findings, and the two results for which a mirror has no finding.
+fn explanations(mirror: &MirrorOutcome, detail: Detail) -> Vec<String> {
+    let mut lines = match detail {
+        Detail::Verbose => mirror.findings().iter().map(notes::with_advice).collect(),
+        _ => notes::urgent(&mirror.settings, mirror.findings(), mirror.collection()),
+    };
+    if let invalid @ 1.. = mirror.summary.counts.invalid {
+        let events = counted(invalid, "invalid event", "invalid events");
+        lines.push(format!("note: the upstream sent {events}"));
+    }
+    if matches!(mirror.summary.end, End::Unreachable(_)) && mirror.collection().is_none() {
+        lines.push("next: check the URL and the network, then run the mirror again".to_owned());
+    }
+    lines
+}
+
 /// "converged" only if there is nothing more to fetch, and the copy has what it was made for.
-fn verdict(mirror: &MirrorOutcome) -> String {
+fn verdict(mirrors: &[MirrorOutcome]) -> String {
+    let ends = || mirrors.iter().map(|mirror| &mirror.summary.end);
+    match (mirrors, ends().filter(|end| !end.is_success()).count()) {
+        (_, 0) => {}
+        ([only], _) => return failure(only),
+        (_, failed) => return format!("incomplete: {failed} of {} mirrors failed", mirrors.len()),
+    }
+    if let Some(end) = ends().find(|end| **end != End::Converged) {
+        return end.to_string();
+    }
+    let rejected = mirrors.iter().map(|it| numbers::rejected(&it.summary.counts, it.findings()));
+    let mut gaps = Vec::from_iter(mirrors.iter().find_map(|mirror| match mirrors {
+        [_] => gap(mirror),
+        _ => Some(format!("{} ({})", gap(mirror)?, mirror.settings.name)),
+    }));
+    if let count @ 1.. = rejected.sum::<u64>() {
+        gaps.push(counted(count, "event was rejected", "events were rejected"));
+    }
+    if gaps.is_empty() {
+        "converged".into()
+    } else {
+        format!("finished, but {}", gaps.join(", and "))
+    }
+}
+
+/// Gives the reason only if no finding does.
+fn failure(mirror: &MirrorOutcome) -> String {
+    let end = &mirror.summary.end;
+    let is_explained = mirror.findings().iter().any(|finding| match end {
+        End::Unreachable(why) | End::LocalFailed(why) => finding.what.contains(why),
+        _ => finding.is_failure,
+    });
+    if is_explained { "incomplete".to_owned() } else { one_line(&end.to_string()) }
+}
+
+/// What a successful mirror has not read.
+fn gap(mirror: &MirrorOutcome) -> Option<String> {
     let has = |cause| mirror.findings().iter().any(|finding| finding.cause == cause);
-    let behind = mirror.collection().map_or(0, |it| it.count(UpstreamState::Behind));
-    match &mirror.summary.end {
-        // A finding below has the reason.
-        End::Incomplete(_) if mirror.findings().iter().any(|it| it.is_failure) => {
-            "incomplete".into()
-        }
-        End::Converged if has(Cause::NothingShown) && !mirror.settings.people.is_empty() => {
-            "finished, but found no notes".to_owned()
-        }
-        End::Converged if has(Cause::NothingShown) && mirror.collection().is_none() => {
-            "finished, but found no events".to_owned()
-        }
-        End::Converged if has(Cause::InboxUnread) => {
-            "finished, but your inbox was not read completely".to_owned()
-        }
-        End::Converged if behind > 0 => {
-            format!(
-                "finished, but did not read {} completely",
-                counted(behind as u64, "relay", "relays")
-            )
-        }
-        end => {
-            let text = end.to_string();
-            let is_below = |why: &str| mirror.findings().iter().any(|it| it.what.contains(why));
-            match text.split_once(": ") {
-                Some((what, why)) if is_below(why) => what.to_owned(),
-                _ => one_line(&text),
-            }
-        }
+    let behind = mirror.collection().map_or(0, |it| it.count(UpstreamState::Behind)) as u64;
+    if has(Cause::NothingShown) && !mirror.settings.people.is_empty() {
+        Some("found no notes".to_owned())
+    } else if has(Cause::NothingShown) && mirror.collection().is_none() {
+        Some("found no events".to_owned())
+    } else if has(Cause::InboxUnread) {
+        Some("your inbox was not read completely".to_owned())
+    } else {
+        (behind > 0)
+            .then(|| format!("did not read {} completely", counted(behind, "relay", "relays")))
     }
 }
 
@@ -143,78 +184,4 @@ fn without_repeated_causes(summary: &str, upstreams: &[UpstreamReport]) -> Strin
         }
     }
     lines.join("\n")
-}
-
-/// What follows the verdicts on a collector's people, unless the summary is verbose.
-fn short_part(mirror: &MirrorOutcome, collection: &Collection) -> Vec<String> {
-    let mut lines = vec![format!("{:>12} stored", mirror.summary.counts.stored)];
-    lines.extend(rows_of_people(mirror));
-    lines.extend(people::advice(collection, mirror.findings()));
-    lines
-}
-
-fn count_rows(mirror: &MirrorOutcome) -> Vec<String> {
-    let MirrorOutcome { settings, summary: Summary { counts, .. }, .. } = mirror;
-    let offered = if settings.dry_run {
-        "offered: missing here"
-    } else {
-        "offered: missing here at the start"
-    };
-    let down = [
-        (counts.need, offered),
-        (counts.received, "received"),
-        (counts.stored, "stored"),
-        (counts.duplicate, "duplicates"),
-        (counts.ephemeral, "ephemeral, passed on"),
-        (counts.gone, "listed and then not given"),
-        (counts.unasked, "not asked for, dropped"),
-    ];
-    let up = [
-        (counts.have, "missing there"),
-        (counts.sent, "sent"),
-        (counts.accepted, "accepted"),
-        (counts.accepted_duplicate, "accepted, there already"),
-    ];
-    let both = [
-        (counts.rounds, "rounds of reconciliation"),
-        (counts.pages, "pages"),
-        (counts.dense_seconds, "seconds with more events than a page"),
-    ];
-    let down = down.into_iter().filter(|_| settings.dir.is_down());
-    let up = up.into_iter().filter(|_| settings.dir.is_up());
-    let rows = down.chain(up).chain(both).map(|(count, what)| (count, what.to_owned()));
-    let refused = [("here", &counts.refused_here), ("there", &counts.refused_there)];
-    let refused = refused.into_iter().flat_map(|(side, reasons)| {
-        reasons.iter().map(move |(reason, count)| (*count, format!("refused {side}: {reason}")))
-    });
-    // The first row is shown even if it is 0, since people look for it.
-    let shown = rows.chain(refused).enumerate().filter(|(at, (count, _))| *count > 0 || *at == 0);
-    let mut lines: Vec<String> =
-        shown.map(|(_, (count, what))| format!("{count:>12} {what}")).collect();
-    lines.extend(rows_of_people(mirror));
-    lines
-}
-
-/// The counts of the context and of a restore.
-fn rows_of_people(mirror: &MirrorOutcome) -> Vec<String> {
-    let Some(collection) = mirror.collection() else { return Vec::new() };
-    let mut rows = vec![
-        (collection.context_stored, "came as context"),
-        (collection.context_missing, "notes of the context were on no relay"),
-    ];
-    rows.retain(|(count, _)| *count > 0);
-    if mirror.settings.restore {
-        rows.push(if mirror.settings.dry_run {
-            let missing = collection.upstreams.iter().map(|relay| relay.would_send.len() as u64);
-            (missing.sum(), "would be restored")
-        } else {
-            (mirror.summary.counts.accepted, "restored")
-        });
-        let others = [
-            (collection.held_back, "held back"),
-            (collection.kept_private, "private or protected, never restored"),
-        ];
-        rows.extend(others.into_iter().filter(|(count, _)| *count > 0));
-    }
-    rows.iter().map(|(count, what)| format!("{count:>12} {what}")).collect()
 }

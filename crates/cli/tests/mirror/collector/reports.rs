@@ -116,7 +116,8 @@ fn summary(fault: Fault, notes: usize, flags: &str) -> (String, String) {
     let index = Upstream::holding(&[people.relay_list(ALICE, &[&home])]);
     let line = format!("--db db --once {} {flags}", people.alice_from(&index.url));
     let ran = Collector::new().line(&line);
-    let (_, summary) = ran.stderr.split_once("\npeople: ").expect(&ran.stderr);
+    let output = format!("\n{}", ran.stderr);
+    let (_, summary) = output.split_once("\npeople: ").expect(&ran.stderr);
     let (verdict, rest) = summary.split_once('\n').expect(&ran.stderr);
     assert!(rest.starts_with("You: "), "{}", ran.stderr);
     (verdict.to_owned(), rest.to_owned())
@@ -167,7 +168,7 @@ fn failure_of_a_lone_upstream_is_quoted_once() {
             Behaviour { closed: Some(why), neg_error: Some(why), ..Behaviour::default() };
         let relay = FakeRelay::start(behaviour);
         let ran = Collector::new().line(&format!("--db db --once --from {} {flags}", relay.url));
-        let (_, end) = ran.stderr.split_once("finished: ").expect(&ran.stderr);
+        let (_, end) = ran.stderr.split_once(": incomplete\n").expect(&ran.stderr);
         assert_eq!((ran.code, end.matches(why).count()), (1, 1), "{}", ran.stderr);
     }
 }

@@ -102,5 +102,5 @@ fn one_run_gives_each_write_relay_what_only_the_other_had() {
     for home in &homes {
         assert_eq!(home.ids(), ids_of(&events), "{}", ran.stderr);
     }
-    assert_eq!((ran.code, ran.count("restored")), (0, 22), "{}", ran.stderr);
+    assert!(ran.code == 0 && ran.stderr.contains(", 22 uploaded, "), "{}", ran.stderr);
 }

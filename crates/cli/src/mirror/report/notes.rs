@@ -1,0 +1,74 @@
+//! Which findings are shown without `--verbose`, and how.
+
+use zeolite_mirror::{Cause, Collection, Finding, Settings};
+
+use super::collection::private_addresses;
+
+/// A collector of people meets many faulty relays, so its summary is limited to this many failures.
+const FAILURES_MAX: usize = 3;
+
+/// Its notes are added until the summary suggests this many steps.
+const ADVICE_MAX: usize = 2;
+
+/// The notes about people that the user can act on, the most urgent first.
+const PEOPLE_NOTES: &[Cause] = &[
+    Cause::ShrunkList,
+    Cause::HeldBack,
+    Cause::UncheckedVersions,
+    Cause::NothingShown,
+    Cause::InboxUnread,
+    Cause::BlockListUnread,
+    Cause::RefusedHere,
+    Cause::NoDeletions,
+    Cause::Protected,
+];
+
+/// The notes that explain why requested events do not arrive. A healthy mirror has none.
+const RELAY_NOTES: &[Cause] = &[
+    Cause::RefusedThere,
+    Cause::TooLarge,
+    Cause::RefusedHere,
+    Cause::Protected,
+    Cause::RefusedKinds,
+    Cause::NothingShown,
+    Cause::NotLive,
+];
+
+pub(super) fn urgent_causes(settings: &Settings) -> &'static [Cause] {
+    if settings.people.is_empty() { RELAY_NOTES } else { PEOPLE_NOTES }
+}
+
+pub(super) fn with_advice(finding: &Finding) -> String {
+    let label = if finding.is_failure { "missing" } else { "note" };
+    format!("{label}: {}\n  next: {}", finding.what, finding.advice)
+}
+
+/// The failures, and then the urgent notes.
+pub(super) fn urgent(
+    settings: &Settings,
+    findings: &[Finding],
+    collection: Option<&Collection>,
+) -> Vec<String> {
+    let note = |cause: &Cause| findings.iter().find(|it| it.cause == *cause && !it.is_failure);
+    let mut failures: Vec<_> =
+        findings.iter().filter(|it| it.is_failure).map(with_advice).collect();
+    let mut notes: Vec<_> =
+        urgent_causes(settings).iter().filter_map(note).map(with_advice).collect();
+    notes.extend(collection.and_then(private_addresses));
+    if !settings.people.is_empty() {
+        failures.truncate(FAILURES_MAX);
+        notes.truncate(ADVICE_MAX.saturating_sub(failures.len()).max(1));
+    }
+    [failures, notes].concat()
+}
+
+/// The one line about direct messages. It does not suggest authenticating, because an ordinary key
+/// reads only its own messages, and strfry accepts no key by default.
+pub(super) fn direct_messages(findings: &[Finding]) -> Option<&'static str> {
+    let has = |cause| findings.iter().any(|finding| finding.cause == cause);
+    if has(Cause::Withheld) {
+        return Some("note: a relay withholds some of its events, probably direct messages");
+    }
+    has(Cause::PrivateKinds)
+        .then_some("note: direct messages may be missing, because many relays keep them private")
+}
