@@ -99,3 +99,13 @@ tests:
       - expr: count_over_time(ALERTS{alertstate="firing"}[1h])
         eval_time: 60m
         exp_samples: []
+  - name: an optional target is down only if it has responded before
+    interval: 1m
+    input_series:
+      - { series: 'up{job="zeolite",instance="absent",optional="true"}', values: 0x20 }
+      - { series: 'up{job="zeolite",instance="crashed",optional="true"}', values: 1x10 0x10 }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="ZeoliteDown",alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{instance="crashed"}', value: 1 }

@@ -3,12 +3,13 @@ groups:
   - name: zeolite
     rules:
       - alert: ZeoliteDown
-        expr: up{job="zeolite"} == 0
+        # prometheus.yml lists the mirror service as optional, because not every machine runs one.
+        expr: up{job="zeolite"} == 0 unless max_over_time(up{optional="true"}[7d]) == 0
         for: 2m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} is not responding"
-          description: Check the relay's log. If the relay is running, check metrics.listen.
+          description: Check its log. If it is running, check the relay's metrics.listen or the mirror's --listen.
 
       - alert: ZeoliteUnhealthy
         # Averaged, because a relay that is retrying can look healthy for a moment. Cluster nodes that are not ready
