@@ -18,7 +18,7 @@ pub(super) struct Sample {
     ids: BTreeMap<u64, [u8; 32]>,
     /// The latest event that the other side has without listing it.
     pub unlisted: Option<[u8; 32]>,
-    /// A sampled event was accepted, or is gone, so the sample no longer vouches for the other events.
+    /// A sampled event was accepted, so the sample no longer vouches for the other events.
     pub is_overturned: bool,
 }
 
@@ -34,6 +34,11 @@ impl Sample {
 
     pub(super) fn ids(&self) -> impl Iterator<Item = EventId> {
         self.ids.values().copied().chain(self.unlisted).map(EventId)
+    }
+
+    pub(super) fn remove(&mut self, id: &EventId) {
+        self.ids.retain(|_, sampled| *sampled != id.0);
+        self.unlisted.take_if(|sampled| *sampled == id.0);
     }
 
     pub(super) fn note_passed(&mut self, id: &EventId) {

@@ -39,6 +39,8 @@ pub(in crate::machine) enum Mark {
     Uploaded,
     /// The upstream has failed on it since the latest audit.
     Failed,
+    /// The store has listed it and not returned it.
+    Unread,
     /// It arrived live, or was uploaded, since the latest comparison began, whose answers may be older.
     SeenLive,
     /// It is ephemeral, and recently went either way.

@@ -156,9 +156,10 @@ impl Transfers {
         match fate {
             // The relay has lost the event, unless it never says `duplicate:`. A second try tells which.
             Accepted if is_unlisted && !is_second_try => _ = peer.upload.push(*id),
-            Accepted if is_unlisted => sample.unlisted = None,
-            Duplicate | Superseded if is_unlisted && !is_second_try => {}
-            Accepted | Duplicate | Superseded | Unread => sample.note_passed(id),
+            Accepted if is_unlisted => sample.remove(id),
+            Duplicate if is_unlisted && !is_second_try => {}
+            Accepted | Duplicate => sample.note_passed(id),
+            Superseded | Unread => sample.remove(id),
             _ => {}
         }
         if refusal_word(fate) == Some("policy") {
@@ -209,7 +210,7 @@ impl Transfers {
             }
             UploadOutcome::Superseded => {
                 self.note_present(id);
-                self.note_unlisted(id);
+                self.ledger.mark(id, Mark::Refused);
             }
             UploadOutcome::Protected => self.ledger.mark(id, Mark::Refused),
             UploadOutcome::Refused(text) => self.note_refused(id, text),
@@ -219,7 +220,13 @@ impl Transfers {
                 self.ledger.mark(id, Mark::Skipped);
                 self.barred.get_or_insert_with(|| (text.clone(), 0)).1 += 1;
             }
-            UploadOutcome::Unread => self.local_failures += 1,
+            UploadOutcome::Unread => {
+                // A download may have replaced the event. If it has not, the read-back lists the event again.
+                let is_read_back = self.has_store && !self.tracks_presence;
+                self.local_failures +=
+                    u64::from(!is_read_back || self.ledger.has(id, Mark::Unread));
+                self.ledger.mark(id, Mark::Unread);
+            }
         }
     }
 }

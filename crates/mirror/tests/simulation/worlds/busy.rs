@@ -96,6 +96,23 @@ fn private_events_that_keep_arriving_at_two_relays_are_no_failure() {
 }
 
 #[test]
+fn profiles_that_keep_being_replaced_are_no_storage_failure() {
+    run_seeds("profiles_that_keep_being_replaced_are_no_storage_failure", 4, |rng| {
+        let settings = Settings { dir: Direction::Both, ..once() };
+        let mut simulator = mirror(settings, Behaviour::default(), &history(50, 10, &[1]), rng);
+        let mut factory = Factory::unsigned(1);
+        for author in 0..100 {
+            let [old, new] = [9_000, 8_000]
+                .map(|age| parse(&factory.draft(author).kind(0).at(WALL - age).build()));
+            simulator.local.store.publish(&old);
+            simulator.upstream.store.publish(&old);
+            simulator.publish_there_at(Duration::from_millis(20 * author as u64), new);
+        }
+        assert_eq!(simulator.end(), End::Converged, "{}", describe(&simulator));
+    });
+}
+
+#[test]
 fn live_mirror_sends_again_once_a_limit_is_raised_and_after_every_wipe() {
     let events = history(200, 10, &KINDS);
     for mode in [Mode::Auto, Mode::Req] {
