@@ -12,13 +12,14 @@
 //! for older events bring none.
 
 mod bottom;
+mod repetition;
 
 use std::collections::HashSet;
 
 use zeolite_client::{Bounds, Knowledge};
 use zeolite_proto::{EoseHint, Event, Filter, Timestamp};
 
-use super::ladder::{Climb, Ladder};
+use super::ladder::Ladder;
 use super::page::{Flaw, Page, Report, Sizes};
 use super::search::{Shown, narrower};
 use super::steadiness::Steadiness;
@@ -33,9 +34,6 @@ const RECENT_GAP_LIMIT: usize = 100;
 
 /// By how much the limit grows after a page with new events.
 const LIMIT_GROWTH: usize = 8;
-
-/// A page that ends with so many events of one second may be cut, although others were larger.
-const CROWD_EVENTS: usize = 8;
 
 /// Requests in a row that leave the cursor where it is. A whole ladder takes about 200.
 const STALLS_MAX: u32 = 400;
@@ -421,59 +419,6 @@ impl Pager {
         let grown = self.limit.map(|limit| limit * LIMIT_GROWTH);
         self.limit = grown.filter(|limit| *limit < sizes.usual);
         self.step = Step::Page;
-    }
-
-    /// Takes a page without anything new.
-    fn take_repetition(
-        &mut self,
-        page: &Page,
-        sizes: Sizes,
-        known: &mut Knowledge,
-        out: &mut Vec<Report>,
-    ) {
-        let may_be_cut = page.is_full() || page.places() >= known.largest_answer();
-        let was_wide = self.until > self.cursor;
-        self.until = self.cursor;
-        self.known.retain(|(time, _)| time.0 <= self.cursor);
-        let edge = self.known.len();
-        // Hidden events may have filled the rest of the page.
-        let is_large = may_be_cut || 2 * edge >= known.largest_answer();
-        let is_page = matches!(self.step, Step::Page);
-        if edge == 0
-            && self.options.past == Past::JustRead
-            && self.advances.count == 0
-            && !known.habits().hides_events
-        {
-            self.finish(out);
-        } else if edge == 0 && self.is_glance(known) {
-            self.take_climb(Climb::Bottom, known, out);
-        } else if edge == 0 {
-            self.step = Step::Below { edge };
-        } else if is_page
-            && !is_large
-            && edge >= CROWD_EVENTS
-            && page.limit > known.largest_answer()
-        {
-            // khatru answers a limit above its maximum with a quarter of that maximum.
-            self.limit = Some(known.largest_answer());
-        } else if is_page && was_wide && may_be_cut {
-            // The next page begins at the cursor, and has more room.
-        } else if is_page
-            && page.is_full()
-            && page.limit < sizes.most
-            && page.places() >= page.limit
-        {
-            self.limit = Some(page.limit * LIMIT_GROWTH);
-        } else if page.is_full() && may_be_cut {
-            out.push(Report::Unread(Span::second(self.cursor), Flaw::Dense));
-            self.limit = None;
-            self.go_below(Step::Page, out);
-        } else if is_page && is_large && self.since() > 0 && !known.habits().ignores_limit {
-            self.step = Step::Reach { repeats: page.places() - page.len() };
-        } else {
-            let edge = if is_large { edge } else { 0 };
-            self.go_below(Step::Below { edge }, out);
-        }
     }
 
     fn take_short_span(&mut self, page: &Page, known: &Knowledge, out: &mut Vec<Report>) {
