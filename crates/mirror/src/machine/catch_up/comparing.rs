@@ -352,6 +352,7 @@ impl Comparing {
             comparison.check = None;
         }
         if task.changed.insert(changed).is_empty() {
+            work.transfers.counts.rounds += 1;
             comparison.is_compared = true;
         } else if !is_whole && self.queue.has_deletions_before(task) {
             self.wait_for_deletions(work);
