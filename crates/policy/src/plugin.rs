@@ -218,7 +218,7 @@ impl PluginState {
             self.fatal_event = Some(fatal.id);
             self.rule_by_mode(
                 fatal.token,
-                Reason::blocked("the policy program ends at this event"),
+                Reason::blocked("the write policy plugin exits on this event"),
             );
         } else {
             self.repeat_pending_after_probe(now);
@@ -338,7 +338,7 @@ impl PluginState {
     }
 
     fn rule_without(&mut self, token: Option<u64>) {
-        self.rule_by_mode(token, Reason::error("the policy gave no answer"));
+        self.rule_by_mode(token, Reason::error("the write policy plugin did not respond"));
     }
 
     fn rule_by_mode(&mut self, token: Option<u64>, refusal: Reason) {

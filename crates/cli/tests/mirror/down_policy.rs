@@ -175,7 +175,7 @@ fn event_at_which_the_program_ends_costs_other_clients_nothing() {
     for note in notes(1, BASE, 5) {
         sender.send_all(&[json!(["EVENT", fatal()])]);
         other.publish(&note);
-        let reason = "blocked: the policy program ends at this event";
+        let reason = "blocked: the write policy plugin exits on this event";
         sender.expect(json!(["OK", fatal()["id"], false, reason]));
     }
     site.relay("status --db db");
@@ -193,7 +193,7 @@ fn events_that_a_program_leaves_unanswered_cost_no_others_and_are_blamed_on_it()
         let ran = site.0.run("--json --db db --config a.toml --once");
         assert_eq!(site.ids(), ids_of(&sound), "{config}");
         let failure = finding(&ran.json(), "local_failure").expect("a failure").to_string();
-        assert!(failure.contains("the policy gave no answer"), "{failure}");
+        assert!(failure.contains("the write policy plugin did not respond"), "{failure}");
     }
 }
 

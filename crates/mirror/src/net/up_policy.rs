@@ -278,7 +278,7 @@ mod tests {
                 answering(r#""action":"accept""#)
                     .replace("; do ", "; do case $line in *zeolite*) ;; *) exit ;; esac; "),
                 120,
-                "policy: the policy program ends at this event".into(),
+                "policy: the write policy plugin exits on this event".into(),
             ),
             ("exit 0".into(), 120, failed("exited")),
             ("cat >/dev/null; true".into(), 1, failed("did not respond in time")),

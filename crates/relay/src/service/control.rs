@@ -222,5 +222,5 @@ pub(super) fn import(
     };
     let _import = core.app().journal.as_ref().map(|journal| journal.begin_import());
     let outcomes = core.runtime().block_on(core.failed.run_until_cancelled(outcomes));
-    outcomes.flatten().context("the store takes no changes")
+    outcomes.flatten().context("the store is not accepting changes")
 }

@@ -139,7 +139,7 @@ fn broken_policy_fails_as_configured() {
         ("closes its output", "exec >&-; sleep 100".to_owned(), "died"),
     ] {
         for (fail, expected) in [
-            (FailMode::Closed, ok(false, "error: the policy gave no answer")),
+            (FailMode::Closed, ok(false, "error: the write policy plugin did not respond")),
             (FailMode::Open, ok(true, "")),
         ] {
             let relay = relay(|config| {
