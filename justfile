@@ -193,10 +193,10 @@ bench-cmp OLD NEW: build-programs
 bench-part NAME *ARGS:
     {{just_executable()}} bench-{{NAME}} {{ARGS}}
 
-# Run bench-sync over a 100 ms, 20 Mbit/s link and report the bytes transferred (about 10 minutes with strfry)
+# Run bench-sync against a busy source with stock limits over a 100 ms, 20 Mbit/s link, and repeat each sync
 [group('more benchmarks')]
 bench-sync-slow *ARGS: build-programs
-    target/release/zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 {{ARGS}}
+    target/release/zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 --realistic {{ARGS}}
 
 # Benchmark the collector: events found, bytes transferred, time compared with strfry, a restart, its verdicts and 10 kills (about 5 minutes)
 [group('more benchmarks')]
