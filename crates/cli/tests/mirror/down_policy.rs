@@ -34,7 +34,7 @@ fn site(config: &str) -> Mirror {
     site
 }
 
-fn serve(site: &Mirror) -> RelayProcess {
+pub(crate) fn serve(site: &Mirror) -> RelayProcess {
     let line = "serve --listen 127.0.0.1:0 --db db --config a.toml";
     RelayProcess::start(&mut site.0.command_of(env!("CARGO_BIN_EXE_zeolite-relay"), line))
 }

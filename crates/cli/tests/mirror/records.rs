@@ -5,10 +5,11 @@ use std::fs;
 use std::process::Stdio;
 
 use serde_json::Value;
-use zeolite_testkit::{eventually, ids_of};
+use zeolite_testkit::{Factory, eventually, ids_of};
 
+use crate::down_policy::serve;
 use crate::fake_relay::{Behaviour, FakeRelay};
-use crate::support::{BASE, Mirror, finding, notes};
+use crate::support::{BASE, Mirror, Relay, finding, notes, publish};
 
 const EVENTS: u64 = 1500;
 
@@ -162,4 +163,41 @@ fn killed_mirror_goes_on_from_its_latest_record() {
     assert!(waited.is_ok());
     upstream.take_served();
     assert!(served(&upstream, &mirror, "") < EVENTS / 100);
+}
+
+/// The change admits one event from the middle of the history, which the sample of retries does not include.
+#[test]
+fn rejected_events_are_downloaded_again_only_after_a_new_member_or_a_plugin_edit() {
+    const PLUGIN: &str = r#"while read -r line; do
+        id=${line#*'"id":"'}; id=${id%%'"'*}
+        read -r wanted < "$1"
+        [ "$id" = "$wanted" ] && action=accept || action=reject
+        printf '{"id":"%s","action":"%s"}\n' $id $action
+    done"#;
+    let upstream = Relay::start("");
+    let wanted = notes(98, BASE + 100, 1);
+    publish(&upstream.url, &[notes(99, BASE, 200), wanted.clone()].concat());
+    let [id, author] = ["id", "pubkey"].map(|field| wanted[0][field].as_str().expect("hex"));
+    let allowlist =
+        format!("policy.authors_only = true\npolicy.authors = ['{}']", Factory::new(1).pubkey(0));
+    for config in [allowlist.as_str(), "policy.plugin = 'sh policy.sh wanted.txt'"] {
+        let mirror = Mirror::new();
+        mirror.0.write("a.toml", config);
+        mirror.0.write("policy.sh", PLUGIN);
+        mirror.0.write("wanted.txt", "");
+        let run = || mirror.ok(&upstream.url, "--once --config a.toml");
+        for blocked in [201, 0] {
+            let summary = run();
+            assert_eq!(summary["blocked"], blocked, "{summary}");
+            assert_eq!(finding(&summary, "refused_here").expect("a note")["count"], 201);
+        }
+        if config == allowlist {
+            let _relay = serve(&mirror);
+            mirror.relay(&format!("admin --db db --config a.toml allowpubkey {author}"));
+        } else {
+            mirror.0.write("wanted.txt", id);
+        }
+        run();
+        assert_eq!(mirror.ids(), ids_of(&wanted), "{config}");
+    }
 }
