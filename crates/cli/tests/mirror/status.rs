@@ -38,6 +38,23 @@ fn status_shows_a_live_mirror_and_the_loss_of_its_upstream() {
 }
 
 #[test]
+fn status_counts_the_rejections_that_an_earlier_run_recorded() {
+    let upstream = Relay::start("[policy]\nkinds_denied = [1]");
+    let dir = TestDir::new(env!("CARGO_BIN_EXE_zeolite-relay"));
+    dir.write_lines("notes.ndjson", &notes(1, BASE, 20));
+    dir.ok("import --db db notes.ndjson");
+    let mirror = |more: &str| {
+        let flags = format!("--from {} --db db --name copy --dir up {more}", upstream.url);
+        dir.command_of(env!("CARGO_BIN_EXE_zeolite-mirror"), &flags)
+    };
+    assert!(mirror("--once --quiet").status().unwrap().success());
+    let live = RelayProcess::start(&mut mirror("--listen 127.0.0.1:0 --set log=debug"));
+    live.await_metric(r#"zeolite_mirror_live{mirror="copy"}"#, 1);
+    let shown = dir.run("status --db db").stdout;
+    assert!(shown.contains("0 when downloading, 20 when uploading"), "{shown}");
+}
+
+#[test]
 fn stopped_or_killed_mirror_is_not_shown() {
     for signal in ["TERM", "KILL"] {
         let (upstream, dir, mut mirror) = live_mirror();

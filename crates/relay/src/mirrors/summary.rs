@@ -114,13 +114,25 @@ impl MirrorSummary {
             Cause::InboxUnread => Some(with_advice(finding)),
             _ => None,
         });
+        // Only the findings include the rejections that earlier runs have recorded.
+        let noted = |causes: [Cause; 2]| {
+            progress
+                .findings
+                .iter()
+                .filter(|it| causes.contains(&it.cause))
+                .map(|it| it.count)
+                .sum()
+        };
         let mut summary = Self {
             name: mirror.settings.name.clone(),
             state: mirror.state(),
             stored: progress.counts.stored,
             sent: progress.counts.sent,
-            refused_down: progress.counts.blocked,
-            refused_up: progress.counts.refused,
+            refused_down: progress
+                .counts
+                .blocked
+                .max(noted([Cause::RefusedHere, Cause::Protected])),
+            refused_up: progress.counts.refused.max(noted([Cause::RefusedThere, Cause::TooLarge])),
             seconds_left: progress.time_left.map(|time| time.as_secs()),
             last_trouble: progress.trouble.clone(),
             missing: failures.map(with_advice).collect(),
