@@ -26,7 +26,7 @@ fn names_limits_rules_and_policy_program_change_for_open_connections() {
     for (event, reason) in [
         (&factory.draft(1).kind(7).build(), "blocked:"),
         (&factory.note(0, TIME, "long"), "invalid:"),
-        (&note, "error: the policy"),
+        (&note, "error: the write policy plugin"),
     ] {
         let (_, text) = client.try_publish(event).unwrap();
         assert!(text.starts_with(reason), "{text}");
