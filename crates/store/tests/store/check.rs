@@ -235,7 +235,7 @@ fn each_damage_is_named() {
     check("table vanished has an entry that is malformed", "vanished", |table, txn| {
         table.put(txn, &[7; 32], b"never").unwrap();
     });
-    check("the events take 2210 bytes, and 1 are written down", "meta", |table, txn| {
+    check("the events take 2210 bytes, but the recorded total is 1", "meta", |table, txn| {
         let row = table.get(txn, b"stored_bytes").unwrap().unwrap();
         let row = [&1_u64.to_be_bytes()[..], &row[8..]].concat();
         table.put(txn, b"stored_bytes", &row).unwrap();
