@@ -41,7 +41,7 @@ pub(in crate::machine) enum Mark {
     Failed,
     /// The store has listed it and not returned it.
     Unread,
-    /// It arrived live, or was uploaded, since the latest comparison began, whose answers may be older.
+    /// The event arrived live or was uploaded during this comparison, so the sets may not show it yet.
     SeenLive,
     /// It is ephemeral, and recently went either way.
     Ephemeral,
