@@ -19,6 +19,8 @@
 //! - a replaceable event that was deleted by address;
 //! - a gift wrap whose recipient deleted it or vanished, or the events of an author who vanished;
 //! - the targets of a deletion with an unreadable `e` tag, instead of that deletion.
+//!
+//! It also accepts a relay that lacks a deletion which its author has deleted, as strfry does.
 
 use std::cmp::Reverse;
 
@@ -151,8 +153,9 @@ impl EffectiveBuilder {
                     held.push((fact.time, fact.id));
                 }
                 is_newer_deleted |= self.deletion(fact, fact.author).is_some();
-                // Many relays let the author of a gift wrap remove it too.
+                // Many relays let the author of a gift wrap remove it too, and some a deletion.
                 let is_disputed = fact.is_malformed
+                    || self.deleted.contains_key(&(fact.id, fact.author))
                     || (!fact.recipients.is_empty() && self.is_removed_by(fact, &fact.author));
                 let may_be_refused = fate == Fate::Held && is_disputed;
                 fates.insert(fact.id, if may_be_refused { Fate::MayBeMissing } else { fate });

@@ -13,7 +13,7 @@ use zeolite_loadgen::corpus::{
     import, verify,
 };
 use zeolite_proto::{Event, EventParser, Timestamp};
-use zeolite_testkit::{Factory, OracleStore, Universe, run_seeds};
+use zeolite_testkit::{Factory, OracleStore, Universe, id_of, run_seeds};
 
 fn events(shape: Shape, count: usize) -> Vec<Event> {
     Generator::new(shape, count, SEED).flatten().collect()
@@ -147,6 +147,17 @@ fn effective_set_is_that_of_the_oracle_store() {
             assert_eq!(is_held, found.contains(&id.to_string()));
         }
     });
+}
+
+#[test]
+fn deletion_may_be_missing_only_if_its_own_author_deleted_it() {
+    let mut factory = Factory::unsigned(1);
+    let first = factory.draft(0).kind(5).build();
+    for (author, fate) in [(0, Fate::MayBeMissing), (1, Fate::Held)] {
+        let second = factory.draft(author).kind(5).tag(&["e", &id_of(&first)]).build();
+        let events = [&first, &second].map(|it| EventParser::new().parse(&it.to_string()).unwrap());
+        assert_eq!(effective(&events, 0).fates[&events[0].id()], fate);
+    }
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<Event>> {
