@@ -106,7 +106,11 @@ impl Store {
     /// Stored matches, newest first.
     pub(crate) fn query(&self, filter: &Filter) -> Vec<Event> {
         if self.is_plain {
-            let matches = self.events.values().filter(|event| filter.matches(event.view()));
+            let candidates: Vec<&Event> = match &filter.ids {
+                Some(ids) => ids.iter().filter_map(|id| self.events.get(id)).collect(),
+                None => self.events.values().collect(),
+            };
+            let matches = candidates.into_iter().filter(|event| filter.matches(event.view()));
             let mut matches: Vec<Event> = matches.cloned().collect();
             matches.sort_by_cached_key(|event| Reverse(event.created_at()));
             return matches;

@@ -97,16 +97,17 @@ fn private_events_that_keep_arriving_at_two_relays_are_no_failure() {
 
 #[test]
 fn profiles_that_keep_being_replaced_are_no_storage_failure() {
-    run_seeds("profiles_that_keep_being_replaced_are_no_storage_failure", 4, |rng| {
+    run_seeds("profiles_that_keep_being_replaced_are_no_storage_failure", 40, |rng| {
         let settings = Settings { dir: Direction::Both, ..once() };
         let mut simulator = mirror(settings, Behaviour::default(), &history(50, 10, &[1]), rng);
         let mut factory = Factory::unsigned(1);
-        for author in 0..100 {
+        for author in 0..10 {
             let [old, new] = [9_000, 8_000]
                 .map(|age| parse(&factory.draft(author).kind(0).at(WALL - age).build()));
             simulator.local.store.publish(&old);
             simulator.upstream.store.publish(&old);
-            simulator.publish_there_at(Duration::from_millis(20 * author as u64), new);
+            let time = Duration::from_millis(simulator.rng.random_range(0..2_000));
+            simulator.publish_there_at(time, new);
         }
         assert_eq!(simulator.end(), End::Converged, "{}", describe(&simulator));
     });
