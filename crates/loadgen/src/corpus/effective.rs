@@ -20,7 +20,7 @@
 //! - a gift wrap whose recipient deleted it or vanished, or the events of an author who vanished;
 //! - the targets of a deletion with an unreadable `e` tag, instead of that deletion.
 //!
-//! It also accepts a relay that lacks a deletion which its author has deleted, as strfry does.
+//! strfry lets one deletion delete another, so the last exception also covers a deleted deletion.
 
 use std::cmp::Reverse;
 
@@ -61,10 +61,10 @@ pub struct EffectiveBuilder {
     now: Timestamp,
     facts: Vec<Fact>,
     absent: Vec<EventId>,
-    /// Targets of deletions, and who asked. True if no relay refuses the request.
-    deleted: FxHashMap<(EventId, PubKey), bool>,
-    /// Versions up to this time are deleted.
-    deleted_addresses: FxHashMap<Address, Timestamp>,
+    /// By target and requester, the ids of the deletions that are not malformed.
+    deleted: FxHashMap<(EventId, PubKey), Vec<EventId>>,
+    /// Versions up to this time are deleted, by this deletion.
+    deleted_addresses: FxHashMap<Address, (Timestamp, EventId)>,
     vanished: FxHashMap<PubKey, Timestamp>,
 }
 
@@ -95,13 +95,15 @@ impl EffectiveBuilder {
             match (event.kind(), letter, value) {
                 (Kind::GIFT_WRAP, b'p', TagStr::Hex(key)) => recipients.push(PubKey(*key)),
                 (Kind::DELETION, b'e', TagStr::Hex(id)) => {
-                    *self.deleted.entry((EventId(*id), author)).or_default() |= !is_malformed;
+                    let deletions = self.deleted.entry((EventId(*id), author)).or_default();
+                    deletions.extend((!is_malformed).then(|| event.id()));
                 }
                 (Kind::DELETION, b'a', value) => {
                     let address = Address::parse(value).filter(|address| address.author == author);
                     if let Some(address) = address {
-                        let until = self.deleted_addresses.entry(address).or_default();
-                        *until = time.max(*until);
+                        let deletion = (time, event.id());
+                        let latest = self.deleted_addresses.entry(address).or_insert(deletion);
+                        *latest = deletion.max(*latest);
                     }
                 }
                 _ => {}
@@ -155,7 +157,7 @@ impl EffectiveBuilder {
                 is_newer_deleted |= self.deletion(fact, fact.author).is_some();
                 // Many relays let the author of a gift wrap remove it too, and some a deletion.
                 let is_disputed = fact.is_malformed
-                    || self.deleted.contains_key(&(fact.id, fact.author))
+                    || self.is_named(fact.id, fact.author)
                     || (!fact.recipients.is_empty() && self.is_removed_by(fact, &fact.author));
                 let may_be_refused = fate == Fate::Held && is_disputed;
                 fates.insert(fact.id, if may_be_refused { Fate::MayBeMissing } else { fate });
@@ -185,8 +187,8 @@ impl EffectiveBuilder {
         }
         let until = fact.address.as_ref().and_then(|address| self.deleted_addresses.get(address));
         match until {
-            Some(until) if fact.time <= *until => match fact.kind.class() {
-                KindClass::Addressable => Fate::Gone,
+            Some((until, deletion)) if fact.time <= *until => match fact.kind.class() {
+                KindClass::Addressable if !self.is_named(*deletion, fact.author) => Fate::Gone,
                 // Some relays delete only addressable kinds by address.
                 _ => Fate::MayBeHeld,
             },
@@ -205,7 +207,13 @@ impl EffectiveBuilder {
     /// Whether somebody's deletion names the event: true if no relay refuses it.
     fn deletion(&self, fact: &Fact, by: PubKey) -> Option<bool> {
         let can_be_deleted = !matches!(fact.kind, Kind::DELETION | Kind::VANISH);
-        self.deleted.get(&(fact.id, by)).copied().filter(|_| can_be_deleted)
+        let deletions = self.deleted.get(&(fact.id, by)).filter(|_| can_be_deleted)?;
+        Some(deletions.iter().any(|deletion| !self.is_named(*deletion, by)))
+    }
+
+    /// Whether a deletion by this key names the event, whatever its kind.
+    fn is_named(&self, id: EventId, by: PubKey) -> bool {
+        self.deleted.contains_key(&(id, by))
     }
 }
 

@@ -150,13 +150,19 @@ fn effective_set_is_that_of_the_oracle_store() {
 }
 
 #[test]
-fn deletion_may_be_missing_only_if_its_own_author_deleted_it() {
+fn deletion_may_be_ignored_only_if_its_own_author_deleted_it() {
     let mut factory = Factory::unsigned(1);
-    let first = factory.draft(0).kind(5).build();
-    for (author, fate) in [(0, Fate::MayBeMissing), (1, Fate::Held)] {
+    let note = factory.draft(0).build();
+    let first = factory.draft(0).kind(5).tag(&["e", &id_of(&note)]).build();
+    for (author, expected) in [
+        (0, [Fate::MayBeHeld, Fate::MayBeMissing, Fate::Held]),
+        (1, [Fate::Gone, Fate::Held, Fate::Held]),
+    ] {
         let second = factory.draft(author).kind(5).tag(&["e", &id_of(&first)]).build();
-        let events = [&first, &second].map(|it| EventParser::new().parse(&it.to_string()).unwrap());
-        assert_eq!(effective(&events, 0).fates[&events[0].id()], fate);
+        let events =
+            [&note, &first, &second].map(|it| EventParser::new().parse(&it.to_string()).unwrap());
+        let fates = effective(&events, 0).fates;
+        assert_eq!(events.map(|event| fates[&event.id()]), expected);
     }
 }
 
