@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Runs a test binary as on a minimal system, for `just test-minimal`: as an unprivileged user, with
+# CI=true, few tools, 4,096 open files and 64 MB of temporary space. Needs Linux with user namespaces.
+set -euo pipefail
+
+TOOLS=(
+  cargo rustc cc as ld sh awk find grep gzip sed tar xargs
+  basename cat chmod cp cut date dd dirname env false head id ln ls mkdir mkfifo mktemp mv readlink rm
+  rmdir seq sleep sort sync tail tee timeout touch tr true wc yes
+)
+
+if [ "$1" != --inside ]; then
+  TMPDIR=$(mktemp -d /tmp/t.XXX)
+  export TMPDIR
+  trap 'rmdir "$TMPDIR"' EXIT
+  unshare --map-root-user --mount "$0" --inside "$@"
+  exit
+fi
+shift
+
+mount -t tmpfs -o size=64m tmpfs "$TMPDIR"
+# The new user owns whatever the caller owns, which for root includes the cgroups.
+mount -t tmpfs -o ro tmpfs /sys/fs/cgroup
+mkdir "$TMPDIR/bin"
+for tool in "${TOOLS[@]}"; do
+  ln -s "$(type -P "$tool")" "$TMPDIR/bin"
+done
+ulimit -n 4096
+ulimit -Sn 1024
+exec unshare --map-user=1000 --map-group=1000 env CI=true PATH="$TMPDIR/bin" "$@"
