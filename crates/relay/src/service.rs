@@ -207,6 +207,11 @@ impl<'a> Service<'a> {
             None => systemd::notify("READY=1"),
         }
         service.resume(relay, connections);
+        if cfg!(debug_assertions) {
+            tracing::info!(
+                "this is a development build; to deploy or measure, use `cargo install`"
+            );
+        }
         let (addr, scheme) = (service.addr, service.setup.config().tls.scheme());
         tracing::info!(%addr, "listening on {scheme}://{addr}");
         Ok(service)

@@ -120,3 +120,11 @@ fn failed_start_leaves_no_directory() {
     let ran = dir.run(&format!("--db new/db --listen {}", taken.local_addr().unwrap()));
     assert!(ran.code == 1 && !dir.path("new").exists(), "{ran:?}");
 }
+
+#[test]
+fn only_a_development_build_says_so_once() {
+    let dir = test_dir();
+    let log = dir.serve("db").log();
+    let expected = usize::from(cfg!(debug_assertions));
+    assert_eq!(log.matches("this is a development build").count(), expected, "{log}");
+}
