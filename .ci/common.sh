@@ -8,10 +8,14 @@ step() {
   "$@"
 }
 
-# skip NAME REASON: reports a check that cannot run, as `zeolite_testkit::skip` does. Fails in CI.
+# skip NAME REASON: reports a check that cannot run, as `zeolite_testkit::skip` does.
 skip() {
   echo "SKIPPED: $1: $2" | tee -a "${TEST_SKIPS_FILE:-/dev/null}" >&2
-  if [ -n "${CI:-}" ]; then
+}
+
+# A skip for missing CPU instructions is allowed, since nothing can be installed to avoid it.
+forbid_skips_in_ci() {
+  if [ -n "${CI:-}" ] && grep -qv ': the processor lacks ' "$TEST_SKIPS_FILE"; then
     echo "CI is set, so no check may be skipped" >&2
     exit 1
   fi

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests the relay's page in headless Chromium, with the debug build that `cargo build` or `cargo test` left.
-# Skips the tests, and says so, if Node, Chromium or the npm packages cannot be had; with CI set, that fails.
+# Skips the tests, and says so, if Node, Chromium or the npm packages cannot be had.
 # `run.sh SCRIPT ARGS` runs another script of this folder instead.
 #
 #   CHROMIUM=PATH    the browser, if it is not on PATH

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs three relays of other makers in target/relays, and checks the mirror against them: `run.sh target/debug`.
-# `run.sh --help` has the rest. Skips the check, and says so, if they cannot be had; with CI set, that fails.
+# `run.sh --help` has the rest. Skips the check, and says so, if they cannot be had.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 . .ci/common.sh

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::support::{BENCH, Rig, assert_no_stores, assert_success, built};
@@ -14,6 +15,14 @@ fn bench(rig: &Rig, words: &str) -> Command {
     command
 }
 
+/// A script that runs the mirror with more flags.
+fn with_flags(rig: &Rig, mirror: &Path, flags: &str) -> PathBuf {
+    let script = rig.path("mirror");
+    fs::write(&script, format!("#!/bin/sh\nexec '{}' {flags} \"$@\"\n", mirror.display())).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    script
+}
+
 fn verdict(rig: &Rig, name: &str, measure: &str) -> Verdict {
     let table = Table::read(&rig.path("out"), name).unwrap().unwrap();
     table.rows.iter().find(|row| row.measure.starts_with(measure)).unwrap().verdict
@@ -21,9 +30,13 @@ fn verdict(rig: &Rig, name: &str, measure: &str) -> Verdict {
 
 #[test]
 fn collector_finds_all_events_on_real_relays_also_after_kills() {
-    let Some(_) = built("zeolite-mirror") else { return };
+    let Some(mirror) = built("zeolite-mirror") else { return };
     let rig = Rig::new();
-    assert_success(&bench(&rig, "collect 1000 --kills 3 --engine zeolite").output().unwrap());
+    let mut command = bench(&rig, "collect 1000 --kills 3 --engine zeolite");
+    // Two runs wait for silent relays. At full depth, this is the default timeout.
+    let timeout = format!("--timeout {}", zeolite_testkit::scaled(30).max(5));
+    command.env("ZEOLITE_MIRROR_BIN", with_flags(&rig, &mirror, &timeout));
+    assert_success(&command.output().unwrap());
     for measure in ["reachable events found", "reachable events found after", "notes", "3 kills"] {
         assert_eq!(verdict(&rig, REAL, measure), Verdict::Met, "{measure}");
     }
@@ -49,10 +62,7 @@ fn collector_finds_all_events_on_more_simulated_upstreams_than_sockets() {
 fn collector_that_leaves_out_mentions_fails_the_run() {
     let Some(mirror) = built("zeolite-mirror") else { return };
     let rig = Rig::new();
-    let script = rig.path("mirror");
-    fs::write(&script, format!("#!/bin/sh\nexec {} --inboxes none \"$@\"\n", mirror.display()))
-        .unwrap();
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
+    let script = with_flags(&rig, &mirror, "--inboxes none");
     let mut command = bench(&rig, "simulate-collect --upstreams 2 --authors 10");
     let output = command.env("ZEOLITE_MIRROR_BIN", script).output().unwrap();
     assert_eq!(output.status.code(), Some(1));

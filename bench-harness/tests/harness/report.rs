@@ -168,7 +168,7 @@ strfry → zeolite  default, repeat        0     2.00         -   4.00
 
 #[test]
 fn a_folder_is_read_as_it_was_written() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = zeolite_testkit::temp_dir();
     let written = results([1.0, 2.0, 3.0]);
     let mut folder = Folder::create(dir.path()).unwrap();
     folder.describe(&written.info).unwrap();

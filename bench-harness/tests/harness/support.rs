@@ -16,7 +16,7 @@ pub(crate) struct Rig {
 
 impl Rig {
     pub(crate) fn new() -> Self {
-        Self { dir: tempfile::tempdir().unwrap() }
+        Self { dir: zeolite_testkit::temp_dir() }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

@@ -151,7 +151,7 @@ fn points_that_meet() {
 #[test]
 fn opposite_errors_do_not_cancel() {
     let verifiers = verifiers();
-    for seed in 0..20 {
+    for seed in 0..zeolite_testkit::scaled(20) {
         let mut rng = rng(seed);
         let crafted = adversary::crafted(&mut rng);
         let cancelling = &crafted[crafted.len() - 4..];
@@ -171,7 +171,7 @@ fn random_batches_are_answered_as_by_k256() {
     let mut rng = rng(7);
     let mut pool = adversary::plain(&mut rng, 300);
     pool.extend(adversary::crafted(&mut rng).iter().copied().filter(expected));
-    for _ in 0..40 {
+    for _ in 0..zeolite_testkit::scaled(40) {
         let len = rng.random_range(1..100);
         check(&verifiers, &adversary::batch(&mut rng, &pool, len));
     }

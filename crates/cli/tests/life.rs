@@ -1,9 +1,29 @@
 //! Simulated lives of the relay. `just simulate-life` runs thousands of new ones.
 
+use zeolite_testkit::scaled;
+
+/// The seeds that have ever failed.
+const REGRESSIONS: [u64; 9] = [
+    567_281_215,
+    1_776_947_667,
+    1_974_966_531,
+    2_140_472_891,
+    2_338_456_931,
+    2_471_626_938,
+    3_633_725_777,
+    3_892_627_082,
+    3_957_771_798,
+];
+
+fn seeds() -> impl Iterator<Item = u64> {
+    REGRESSIONS.into_iter().chain(0..scaled(48))
+}
+
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn live(seeds: impl Iterator<Item = u64>) {
     let lives = zeolite_testkit::Lives::of(env!("CARGO_BIN_EXE_zeolite-relay"));
-    let failed = lives.run(&Vec::from_iter(seeds));
+    // A life needs about 80 MB.
+    let failed = lives.run_at_once(&Vec::from_iter(seeds), 3);
     assert!(failed.is_empty(), "the lives of these seeds have failed: {failed:?}");
 }
 
@@ -14,10 +34,10 @@ fn live(_seeds: impl Iterator<Item = u64>) {
 
 #[test]
 fn nothing_is_lost_or_opened_when_features_meet() {
-    live((0..48).step_by(2));
+    live(seeds().filter(|seed| seed.is_multiple_of(2)));
 }
 
 #[test]
 fn four_guarantees_hold_with_the_files_of_init() {
-    live((1..48).step_by(2));
+    live(seeds().filter(|seed| !seed.is_multiple_of(2)));
 }

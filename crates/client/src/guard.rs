@@ -180,7 +180,7 @@ fn unwrap_ipv4(ip: IpAddr) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn private_address_is_forbidden_in_every_spelling() {
-        run_seeds("private_address_is_forbidden_in_every_spelling", 2000, |rng| {
+        for_seeds(2000, |rng| {
             let networks: [(u32, u32); 7] = [
                 (0x0000_0000, 8),
                 (0x0a00_0000, 8),

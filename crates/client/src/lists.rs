@@ -166,13 +166,13 @@ pub fn split_filter(filter: &Filter) -> Vec<Filter> {
 mod tests {
     use rand::RngExt;
     use zeolite_proto::EventParser;
-    use zeolite_testkit::{Factory, Universe, run_seeds};
+    use zeolite_testkit::{Factory, Universe, for_seeds};
 
     use super::*;
 
     #[test]
     fn pieces_match_what_their_filter_matches() {
-        run_seeds("pieces_match_what_their_filter_matches", 30, |rng| {
+        for_seeds(30, |rng| {
             let mut universe = Universe::new(Factory::unsigned(1));
             let events = universe.shuffled(40, rng);
             let Ok(filter) = Filter::from_json(&universe.filter(rng).to_string()) else { return };

@@ -185,7 +185,7 @@ impl fmt::Debug for ProxyServer {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -256,7 +256,7 @@ mod tests {
 
     #[test]
     fn no_part_of_a_password_is_shown() {
-        run_seeds("no_part_of_a_password_is_shown", 2000, |rng| {
+        for_seeds(2000, |rng| {
             let pieces =
                 ["secret", "4711", "@", ":", "/", "?", "#", "%40", "%", "[", "]", " ", "é"];
             let length = rng.random_range(1..6);

@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 use zeolite_filter_index::{FilterIndex, Handle};
 use zeolite_proto::{EventParser, Filter, Matcher};
-use zeolite_testkit::{Factory, TestRng, Universe, oracle_matches, run_seeds};
+use zeolite_testkit::{Factory, TestRng, Universe, for_seeds, oracle_matches};
 
 /// A subscriber as the loop sees it.
 struct Subscription {
@@ -116,7 +116,7 @@ impl Tested {
 
 #[test]
 fn matches_are_exact_under_random_inserts_and_removals() {
-    run_seeds("matches_are_exact_under_random_inserts_and_removals", 60, |rng| {
+    for_seeds(60, |rng| {
         let mut tested = Tested::new(1);
         for _ in 0..200 {
             match rng.random_range(0..10) {
@@ -146,7 +146,7 @@ fn matches_are_exact_under_random_inserts_and_removals() {
 /// Long enough for queues to fill, for the sweep to go round, and for slots to be used again.
 #[test]
 fn renewed_feeds_are_found_by_their_present_authors_only() {
-    run_seeds("renewed_feeds_are_found_by_their_present_authors_only", 3, |rng| {
+    for_seeds(3, |rng| {
         let mut factory = Factory::unsigned(3);
         let mut parser = EventParser::new();
         let note = |author| parser.parse(&factory.draft(author).json()).expect("a legal event");
@@ -179,7 +179,7 @@ fn renewed_feeds_are_found_by_their_present_authors_only() {
 /// Most of the 2,000 tags come several times.
 #[test]
 fn events_with_very_many_tags_are_found_by_each() {
-    run_seeds("events_with_very_many_tags_are_found_by_each", 5, |rng| {
+    for_seeds(5, |rng| {
         let mut factory = Factory::unsigned(2);
         let mut tested = Tested::new(2);
         for number in 0..400 {

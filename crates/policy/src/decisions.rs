@@ -119,7 +119,7 @@ mod tests {
     use rand::RngExt;
     use rand::seq::SliceRandom;
     use serde_json::json;
-    use zeolite_testkit::{TestRng, run_seeds};
+    use zeolite_testkit::{TestRng, for_seeds};
 
     use super::*;
     use crate::management::{METHODS, Method, Parameter, manage};
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn nodes_agree_whatever_their_clocks_and_the_order_of_merges() {
-        run_seeds("nodes_agree_whatever", 100, |rng| {
+        for_seeds(100, |rng| {
             let mut nodes = vec![Moderation::default(); 3];
             for node in &mut nodes {
                 (0..10).for_each(|_| _ = manage(node, &random_order(rng)).unwrap());

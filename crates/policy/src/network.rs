@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn addresses_are_read_as_logs_show_them() {
-        zeolite_testkit::run_seeds("addresses_are_read_as_logs_show_them", 200, |rng| {
+        zeolite_testkit::for_seeds(200, |rng| {
             use rand::RngExt;
             let v4 = IpAddr::from(rng.random::<[u8; 4]>());
             let v6 = IpAddr::from(rng.random::<[u8; 16]>());

@@ -116,7 +116,7 @@ fn damaged_messages_are_answered_or_refused() {
         for len in 0..message.len() {
             survive(&set, &message[..len]);
         }
-        for _ in 0..20_000 {
+        for _ in 0..zeolite_testkit::scaled(20_000) {
             let mut damaged = message.clone();
             for _ in 0..rng.random_range(1..4) {
                 let at = rng.random_range(0..damaged.len());

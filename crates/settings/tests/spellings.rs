@@ -14,7 +14,7 @@ use zeolite_proto::{EventId, Filter, PubKey, Timestamp};
 use zeolite_settings::read::{self, ValueError};
 use zeolite_settings::secrets::{hide_possible_secrets, hide_secrets};
 use zeolite_settings::{integer, list, pubkey};
-use zeolite_testkit::{TestRng, run_seeds};
+use zeolite_testkit::{TestRng, for_seeds};
 
 const RUNS: u64 = 300;
 const SECOND: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ fn sizes_are_exact() {
         ("Gi", 1 << 30),
         ("TIB", 1 << 40),
     ];
-    run_seeds("sizes_are_exact", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let tenths = rng.random_range(0..100_000_u64);
         let (unit, factor) = pick(rng, &units);
         let point = pick(rng, &['.', ',']);
@@ -83,7 +83,7 @@ fn sizes_are_exact() {
 #[test]
 fn integers_may_have_separators_of_thousands() {
     let form = integer(0, u64::MAX);
-    run_seeds("integers_may_have_separators_of_thousands", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let number = rng.random_range(1_000_000..1_000_000_000_u64);
         let groups = [number / 1_000_000, number / 1_000 % 1_000, number % 1_000];
         let mark = pick(rng, &["", "_", ",", ".", " ", "'"]);
@@ -105,7 +105,7 @@ fn durations_add_up() {
         (&["h", " hrs"], 3_600),
         (&["m", "min", " minutes"], 60),
     ];
-    run_seeds("durations_add_up", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let mut parts = Vec::new();
         let mut seconds = 0;
         for (names, factor) in &units[rng.random_range(0..units.len())..] {
@@ -134,7 +134,7 @@ fn durations_add_up() {
 
 #[test]
 fn dates_name_their_second() {
-    run_seeds("dates_name_their_second", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let seconds = rng.random_range(1_600_000_000..4_000_000_000_i64);
         let time = jiff::Timestamp::from_second(seconds).unwrap();
         let (format, shift_s, rounding_s) = pick(
@@ -175,7 +175,7 @@ fn dates_name_their_second() {
 
 #[test]
 fn times_in_finer_units_are_refused_and_no_end_is_not() {
-    run_seeds("times_in_finer_units_are_refused_and_no_end_is_not", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let seconds = rng.random_range(1_500_000_000..2_100_000_000_u64);
         let factor = pick(rng, &[1_000, 1_000_000, 1_000_000_000]);
         let number = seconds * factor + rng.random_range(0..factor);
@@ -189,7 +189,7 @@ fn times_in_finer_units_are_refused_and_no_end_is_not() {
 
 #[test]
 fn keys_and_ids_are_read_as_clients_show_them_and_never_confused() {
-    run_seeds("keys_and_ids_are_read_as_clients_show_them_and_never_confused", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let bytes: [u8; 32] = rng.random();
         let entries: [(u8, &[u8]); 3] = [(1, b"wss://a.example"), (0, &bytes), (2, &[7; 32])];
         let frame = pick(rng, &["*", "nostr:*", "@*", "https://njump.me/*", "a.example/#/p/*?x=1"]);
@@ -215,7 +215,7 @@ fn keys_and_ids_are_read_as_clients_show_them_and_never_confused() {
 
 #[test]
 fn filters_equal_what_a_client_sends() {
-    run_seeds("filters_equal_what_a_client_sends", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let key = PubKey(rng.random());
         let id = EventId(rng.random());
         let kind = 30_023_u32.to_be_bytes();
@@ -249,7 +249,7 @@ fn filters_equal_what_a_client_sends() {
 
 #[test]
 fn addresses_get_the_host_and_scheme_that_are_meant() {
-    run_seeds("addresses_get_the_host_and_scheme_that_are_meant", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let port = rng.random_range(1_024..=u16::MAX);
         let hosts = [
             ("LocalHost:", "127.0.0.1"),
@@ -277,7 +277,7 @@ fn addresses_get_the_host_and_scheme_that_are_meant() {
 
 #[test]
 fn switches_take_the_usual_words() {
-    run_seeds("switches_take_the_usual_words", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let (on, off) = pick(rng, &[("True", "FALSE"), ("yes", "No"), ("ON", "off"), ("1", "0")]);
         assert_eq!(read::switch(&pasted(rng, on)), Ok(true));
         assert_eq!(read::switch(&pasted(rng, off)), Ok(false));
@@ -287,7 +287,7 @@ fn switches_take_the_usual_words() {
 
 #[test]
 fn files_are_read_as_editors_save_them() {
-    run_seeds("files_are_read_as_editors_save_them", RUNS, |rng| {
+    for_seeds(RUNS, |rng| {
         let rest: String = (0..20).map(|_| pick(rng, &['a', '\n', 'é', '語', '🦀'])).collect();
         let clean = format!("#{rest}");
         let mark = pick(rng, &["", "\u{feff}"]);
@@ -331,7 +331,7 @@ fn no_text_makes_a_reader_panic_or_repeat_a_secret() {
         "T",
     ];
     let keys = list::<_, Vec<_>>(pubkey());
-    run_seeds("no_text_makes_a_reader_panic_or_repeat_a_secret", 2_000, |rng| {
+    for_seeds(2_000, |rng| {
         let secret = encode(pick(rng, &["nsec", "ncryptsec"]), &rng.random::<[u8; 32]>());
         let mut parts: Vec<&str> =
             (0..rng.random_range(1..7)).map(|_| pick(rng, &pieces)).collect();

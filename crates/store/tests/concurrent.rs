@@ -10,7 +10,7 @@ use serde_json::Value;
 use test_store::{all_of, verified};
 use zeolite_proto::{EventId, Seq, Timestamp};
 use zeolite_store::{Durability, Options, PendingBatch, SliceBudget, Store, open};
-use zeolite_testkit::Factory;
+use zeolite_testkit::{Factory, temp_dir};
 
 const NOW: u64 = 2_000_000_000;
 const EVENTS: u64 = 6_000;
@@ -70,7 +70,7 @@ fn assert_latest_are_there(store: &Store, ids: &[EventId], admitted: &AtomicU64)
 /// Between two versions of a profile there is no moment without one.
 #[test]
 fn profile_found_at_any_moment_while_it_is_replaced() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir();
     let (store, mut admitter, mut committer) = open(dir.path(), options()).expect("a store");
     let mut factory = Factory::unsigned(1);
     let mut replace = |at: u64| {
@@ -102,7 +102,7 @@ fn snapshots_are_complete_at_any_moment() {
         .map(|at| factory.note(at as usize % 5, 1_000 + at * 7_919 % 3_001, &at.to_string()))
         .collect();
     let ids: Vec<_> = events.iter().map(id).collect();
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir();
     let (store, mut admitter, mut committer) = open(dir.path(), options()).expect("a store");
     let (admitted, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
     let (sender, receiver) = bounded::<PendingBatch>(4);

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use test_store::{TestStore, verified};
 use zeolite_proto::Timestamp;
 use zeolite_store::{Durability, Options};
-use zeolite_testkit::{Factory, run_seeds};
+use zeolite_testkit::{Factory, for_seeds};
 
 const NOW: u64 = 100_000;
 /// As many tags as an event may have.
@@ -262,7 +262,7 @@ fn no_message_keeps_a_writer_busy() {
 /// A short version of `just fuzz-costs`.
 #[test]
 fn random_events_keep_no_writer_busy() {
-    run_seeds("random_events_keep_no_writer_busy", 20, |rng| {
+    for_seeds(20, |rng| {
         let data: [u8; 60] = rng.random();
         let cost = cost(&data);
         assert!(cost.is_as_promised(), "{data:?}: {cost:?}");

@@ -14,7 +14,7 @@ use serde_json::Value;
 use test_store::{archived_in, sets::assert_sets, sorted_ids, verified};
 use zeolite_proto::{Kind, Timestamp};
 use zeolite_store::{Durability, Options, open};
-use zeolite_testkit::{Factory, OracleStore, TestRng, Universe, run_seeds};
+use zeolite_testkit::{Factory, OracleStore, TestRng, Universe, for_seeds, temp_dir};
 
 const CHILD_DIR: &str = "ZEOLITE_CRASH_DIR";
 const CHILD_SEED: &str = "ZEOLITE_CRASH_SEED";
@@ -124,9 +124,9 @@ fn acknowledged_events_survive_a_kill() {
     if let Some(dir) = std::env::var_os(CHILD_DIR) {
         return child_writer(dir.as_ref());
     }
-    run_seeds("acknowledged_events_survive_a_kill", 6, |rng| {
+    for_seeds(6, |rng| {
         let seed = rng.random_range(0..1_000_000);
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp_dir();
         let mut workload = Workload::new(seed);
         let mut oracle = OracleStore::new(&[Universe::OWN_URL]);
         let mut start = 0;

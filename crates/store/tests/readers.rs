@@ -12,7 +12,7 @@ use std::process::{Child, Command, Stdio};
 use test_store::{all_of, verified};
 use zeolite_proto::Timestamp;
 use zeolite_store::{Admitter, Committer, Options, Store, open};
-use zeolite_testkit::Factory;
+use zeolite_testkit::{Factory, temp_dir};
 
 const CHILD_DIR: &str = "ZEOLITE_READER_DIR";
 
@@ -77,7 +77,7 @@ fn killed_readers_leave_nothing_behind() {
     if let Some(dir) = std::env::var_os(CHILD_DIR) {
         return child_reader(dir.as_ref());
     }
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir();
     let (store, _admitter, mut committer) = open(dir.path(), Options::default()).expect("a store");
     for _ in 0..200 {
         let mut reader = Reader::start(dir.path());
@@ -101,7 +101,7 @@ fn write(admitter: &mut Admitter, committer: &mut Committer, events: &[serde_jso
 #[test]
 fn readers_catch_up_when_asked() {
     let mut factory = Factory::unsigned(1);
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir();
     let (_store, mut admitter, mut committer) =
         open(dir.path(), Options::default()).expect("a store");
     let mut profile = |at| factory.draft(0).kind(0).at(at).build();

@@ -161,7 +161,7 @@ impl Draft<'_> {
         const ID_AND_SIG: usize = 64 + 128;
         let now = self.event.to_string().len() + ID_AND_SIG;
         let mut content = self.event["content"].as_str().expect("a string").to_owned();
-        content.extend(std::iter::repeat_n('x', bytes.saturating_sub(now)));
+        content += &"x".repeat(bytes.saturating_sub(now));
         self.event["content"] = content.into();
         self
     }

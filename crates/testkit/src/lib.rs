@@ -19,6 +19,7 @@ mod process;
 mod reference;
 mod seeds;
 mod skip;
+mod temp;
 mod universe;
 
 pub use client::{RelayEndpoint, WsClient, exchange};
@@ -31,8 +32,9 @@ pub use oracle::{
 };
 pub use process::{CommandOutput, RelayProcess, TestDir, free_port, peak_memory_bytes, signal};
 pub use reference::check_tables;
-pub use seeds::{Scheduler, new_seed, run_seeds};
-pub use skip::{skip, skip_for_processor};
+pub use seeds::{Scheduler, for_seeds, for_seeds_including, new_seed, run_seeds, scaled};
+pub use skip::{is_on_path, skip, skip_for_processor, skips_without, skips_without_loopback_range};
+pub use temp::temp_dir;
 pub use universe::Universe;
 
 /// The generator of all seeded randomness: the same bytes on every platform.

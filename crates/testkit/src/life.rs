@@ -109,8 +109,14 @@ impl Lives {
 
     /// Runs a life for each seed, and returns the seeds that fail. A failure prints its steps and the
     /// ends of the logs.
-    #[allow(clippy::print_stderr, reason = "the progress of a long run")]
     pub fn run(&self, seeds: &[u64]) -> Vec<u64> {
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        self.run_at_once(seeds, LIVES_PER_CORE * cores)
+    }
+
+    /// Like [`Self::run`], but its memory use does not grow with the number of cores.
+    #[allow(clippy::print_stderr, reason = "the progress of a long run")]
+    pub fn run_at_once(&self, seeds: &[u64], at_once: usize) -> Vec<u64> {
         let next = AtomicUsize::new(0);
         let run_some = || {
             let mut failed = Vec::new();
@@ -125,7 +131,6 @@ impl Lives {
                 }
             }
         };
-        let at_once = LIVES_PER_CORE * thread::available_parallelism().map_or(1, usize::from);
         thread::scope(|scope| {
             let runners: Vec<_> = (0..at_once).map(|_| scope.spawn(run_some)).collect();
             runners.into_iter().flat_map(|runner| runner.join().expect("only lives fail")).collect()

@@ -25,7 +25,7 @@ pub struct TestDir {
 impl TestDir {
     /// `program` is its path, which Cargo has in `CARGO_BIN_EXE_name`.
     pub fn new(program: &'static str) -> Self {
-        Self { dir: tempfile::tempdir().expect("a directory can be made"), program }
+        Self { dir: crate::temp_dir(), program }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -267,7 +267,8 @@ pub fn free_port() -> u16 {
 /// Sends a signal, `TERM` for example, to a process that the test started.
 #[track_caller]
 pub fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill").arg(format!("-{name}")).arg(pid.to_string()).status();
+    // Minimal systems have `kill` only as a shell builtin.
+    let sent = Command::new("/bin/sh").args(["-c", &format!("kill -{name} {pid}")]).status();
     assert!(sent.is_ok_and(|status| status.success()), "{pid} is there until it is killed");
 }
 

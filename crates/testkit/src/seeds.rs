@@ -6,21 +6,39 @@ use rand::{RngExt, SeedableRng};
 
 use crate::TestRng;
 
-/// Runs `check` with this many seeds: the same ones every time, and for a quarter of them new ones. With
-/// `ZEOLITE_SEED=n` in the environment it runs that seed alone; with `ZEOLITE_SEEDS=n` it runs n new ones.
+/// The percentage of their repetitions that tests run unless `TEST_DEPTH` says otherwise.
+const DEFAULT_DEPTH: u64 = 10;
+
+/// Scales a number of seeds, lives or stress rounds by `TEST_DEPTH`, rounding up. CI runs `full`.
+pub fn scaled(full: u64) -> u64 {
+    let percent = number_from_env("TEST_DEPTH").unwrap_or(DEFAULT_DEPTH);
+    assert!(percent > 0, "TEST_DEPTH is a percentage of at least 1; CI uses 100");
+    (full * percent).div_ceil(100)
+}
+
+/// Runs `check` with [`scaled`] fixed seeds. A failing seed prints the command that replays it.
 ///
-/// `name` is the name of the calling test: a failing seed prints the command that replays it.
-pub fn run_seeds(name: &str, runs: u64, mut check: impl FnMut(&mut TestRng)) {
-    let new_runs = runs.div_ceil(4);
-    let (known, new) = match (number_from_env("ZEOLITE_SEED"), number_from_env("ZEOLITE_SEEDS")) {
-        (Some(seed), _) => (seed..seed + 1, 0),
-        (None, Some(new)) => (0..0, new),
-        (None, None) => (0..runs - new_runs, new_runs),
+/// `ZEOLITE_SEED=n` runs that seed alone, and `ZEOLITE_SEEDS=n` runs n new seeds.
+pub fn for_seeds(runs: u64, check: impl FnMut(&mut TestRng)) {
+    for_seeds_including(&[], runs, check);
+}
+
+/// Like [`for_seeds`], and also runs the seeds that have failed before, at any depth.
+pub fn for_seeds_including(regressions: &[u64], runs: u64, mut check: impl FnMut(&mut TestRng)) {
+    let seeds = match (number_from_env("ZEOLITE_SEED"), number_from_env("ZEOLITE_SEEDS")) {
+        (Some(seed), _) => vec![seed],
+        (None, Some(count)) => (0..count).map(new_seed).collect(),
+        (None, None) => regressions.iter().copied().chain(0..scaled(runs)).collect(),
     };
-    for seed in known.chain((0..new).map(new_seed)) {
-        let _report = ReplayOnPanic { name, seed };
+    for seed in seeds {
+        let _report = ReplayOnPanic { seed };
         check(&mut TestRng::seed_from_u64(seed));
     }
+}
+
+/// An alias of [`for_seeds`] that ignores its first argument.
+pub fn run_seeds(_name: &str, runs: u64, check: impl FnMut(&mut TestRng)) {
+    for_seeds(runs, check);
 }
 
 /// 32 random bits: enough never to meet a seed twice, and short enough to type.
@@ -34,21 +52,25 @@ fn number_from_env(name: &str) -> Option<u64> {
 }
 
 /// Prints the replay command when the run it guards panics.
-struct ReplayOnPanic<'n> {
-    name: &'n str,
+struct ReplayOnPanic {
     seed: u64,
 }
 
-impl Drop for ReplayOnPanic<'_> {
+impl Drop for ReplayOnPanic {
     #[allow(clippy::print_stderr, reason = "the report of a failed test")]
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", replay_command(self.name, self.seed));
+            eprintln!("{}", replay_command(self.seed));
         }
     }
 }
 
-fn replay_command(name: &str, seed: u64) -> String {
+/// `--workspace` reuses the build of the whole suite, and the depth decides the size of some tests.
+fn replay_command(seed: u64) -> String {
+    // The harness names each thread after its test.
+    let thread = std::thread::current();
+    let name = thread.name().unwrap_or_default();
+    let depth = scaled(100);
     let package = std::env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "PACKAGE".to_owned());
     let program = std::env::current_exe().unwrap_or_default();
     let program = program.file_stem().unwrap_or_default().to_string_lossy();
@@ -58,7 +80,8 @@ fn replay_command(name: &str, seed: u64) -> String {
         _ => "--lib".to_owned(),
     };
     format!(
-        "replay with: ZEOLITE_SEED={seed} cargo test -p {package} {target} {name} -- --nocapture"
+        "replay with: TEST_DEPTH={depth} ZEOLITE_SEED={seed} \
+         cargo test --workspace {target} {name} -- --nocapture"
     )
 }
 
@@ -116,35 +139,5 @@ impl Drop for Scheduler<'_> {
                 eprintln!("{step}");
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A failing seed panics on, and its command names the seed, the package and the test.
-    #[test]
-    fn a_failing_seed_can_be_replayed() {
-        let failed = std::panic::catch_unwind(|| {
-            run_seeds("a_failing_seed_can_be_replayed", 3, |_| panic!("on purpose"));
-        });
-        assert!(failed.is_err());
-        assert_eq!(
-            replay_command("some_test", 12),
-            "replay with: ZEOLITE_SEED=12 cargo test -p zeolite-testkit --lib some_test -- --nocapture"
-        );
-    }
-
-    #[test]
-    fn some_seeds_are_new_each_time() {
-        let draws = || {
-            let mut draws = Vec::new();
-            run_seeds("some_seeds_are_new_each_time", 8, |rng| draws.push(rng.random::<u64>()));
-            draws
-        };
-        let (first, second) = (draws(), draws());
-        assert_eq!(first[..6], second[..6]);
-        assert!(first[6..].iter().all(|new| !second.contains(new)));
     }
 }

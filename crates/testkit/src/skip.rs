@@ -1,31 +1,15 @@
 //! The one way for a test to say that it cannot run, or not all of it.
 //!
 //! Rust's test harness knows no skip at run time: a test that returns early has passed. So a skip
-//! prints a line, and appends it to the file in `TEST_SKIPS_FILE`, which `.ci/run` lists at its end.
+//! prints a line, and appends it to the file in `TEST_SKIPS_FILE`, which `.ci/run` checks at its end.
 
 use std::fs::File;
 use std::io::{self, Write};
+use std::net::TcpListener;
 use std::{env, thread};
 
 /// Reports that the running test lacks something. `reason` says what, and how to get it.
-///
-/// # Panics
-///
-/// If the variable `CI` is set: there, every test must run.
-#[track_caller]
 pub fn skip(reason: &str) {
-    report(reason);
-    let is_ci = env::var_os("CI").is_some_and(|value| !value.is_empty());
-    assert!(!is_ci, "CI is set, so no test may be skipped: {reason}");
-}
-
-/// Reports that the processor lacks instructions for the running test. CI allows this skip,
-/// because nothing can be installed to avoid it.
-pub fn skip_for_processor(instructions: &str) {
-    report(&format!("the processor lacks {instructions}"));
-}
-
-fn report(reason: &str) {
     let package = env::var("CARGO_PKG_NAME").unwrap_or_else(|_| "test".to_owned());
     // The harness names each thread after its test.
     let thread = thread::current();
@@ -39,4 +23,33 @@ fn report(reason: &str) {
         let written = list.and_then(|mut list| list.write_all(line.as_bytes()));
         written.expect("the file in TEST_SKIPS_FILE can be written");
     }
+}
+
+/// Reports that the processor lacks instructions for the running test. CI allows this skip,
+/// because nothing can be installed to avoid it.
+pub fn skip_for_processor(instructions: &str) {
+    skip(&format!("the processor lacks {instructions}"));
+}
+
+pub fn is_on_path(program: &str) -> bool {
+    let path = env::var_os("PATH").unwrap_or_default();
+    env::split_paths(&path).any(|dir| dir.join(program).is_file())
+}
+
+/// Reports a skip and returns true if the program is not installed.
+pub fn skips_without(program: &str) -> bool {
+    let is_missing = !is_on_path(program);
+    if is_missing {
+        skip(&format!("{program} is not on PATH; install it"));
+    }
+    is_missing
+}
+
+/// Reports a skip and returns true if 127.0.0.1 is the only loopback address, as on macOS.
+pub fn skips_without_loopback_range() -> bool {
+    let is_missing = TcpListener::bind("127.0.0.254:0").is_err();
+    if is_missing {
+        skip("it needs all of 127.0.0.0/8 on the loopback interface, as on Linux");
+    }
+    is_missing
 }

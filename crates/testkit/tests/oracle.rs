@@ -3,7 +3,7 @@
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, OracleOutcome, OracleStore, Universe, run_seeds};
+use zeolite_testkit::{Factory, OracleOutcome, OracleStore, Universe, for_seeds, scaled};
 
 use OracleOutcome::{Deleted, Duplicate, Ephemeral, Expired, Stored, Superseded, Vanished};
 
@@ -279,7 +279,7 @@ fn queries_are_unions_in_order() {
 /// Any history of the universe ends in one state, in any order.
 #[test]
 fn random_histories_end_alike_in_any_order() {
-    run_seeds("random_histories_end_alike_in_any_order", 400, |rng| {
+    for_seeds(400, |rng| {
         let mut universe = Universe::new(Factory::unsigned(rng.random()));
         let now = Universe::now(rng);
         let mut events = universe.shuffled(rng.random_range(1..40), rng);
@@ -303,7 +303,7 @@ fn random_histories_end_alike_in_any_order() {
 fn the_universe_is_interesting() {
     let mut outcomes = std::collections::HashMap::new();
     let (mut full, mut empty) = (0, 0);
-    run_seeds("the_universe_is_interesting", 50, |rng| {
+    for_seeds(50, |rng| {
         let mut universe = Universe::new(Factory::unsigned(rng.random()));
         let mut store = OracleStore::new(&[Universe::OWN_URL]);
         let now = Universe::now(rng);
@@ -317,6 +317,6 @@ fn the_universe_is_interesting() {
         }
     });
     assert_eq!(outcomes.len(), 7, "{outcomes:?}");
-    assert!(outcomes.values().all(|&n| n >= 50), "{outcomes:?}");
-    assert!(full > 100 && empty > 100, "{full} answers, {empty} empty ones");
+    assert!(outcomes.values().all(|&n| n >= scaled(50)), "{outcomes:?}");
+    assert!(full > scaled(100) && empty > scaled(100), "{full} answers, {empty} empty ones");
 }

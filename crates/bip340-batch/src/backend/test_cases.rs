@@ -40,8 +40,11 @@ pub(crate) fn check_sums(
     group_points: usize,
     mut sum: impl FnMut(&[Term], Windows, usize) -> (Jacobian, usize),
 ) {
+    let counts = Vec::from_iter(Windows::COUNTS);
+    let counts_per_case = zeolite_testkit::scaled(counts.len() as u64) as usize;
+    let mut counts = counts.into_iter().cycle();
     for Case { name, terms, expected, meets } in cases() {
-        for count in Windows::COUNTS {
+        for count in counts.by_ref().take(counts_per_case) {
             for group_points in [1, group_points] {
                 let (sum, set_aside) = sum(&terms, Windows::new(count), group_points);
                 assert_eq!(to_k256(&sum), expected, "{name}, {count} windows");

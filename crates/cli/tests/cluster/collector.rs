@@ -1,7 +1,9 @@
 //! Nodes divide the hosts of their collectors.
 
 use serde_json::Value;
-use zeolite_testkit::{BASE, Factory, RelayProcess, TestDir, eventually, now};
+use zeolite_testkit::{
+    BASE, Factory, RelayProcess, TestDir, await_progress, eventually, now, scaled,
+};
 
 use super::{Cluster, test_dir};
 
@@ -50,15 +52,17 @@ impl Network {
     /// the URLs of each node.
     #[track_caller]
     fn await_one_caller_each(&self, cluster: &Cluster, nodes: &[usize]) -> Vec<Vec<String>> {
-        let mut all: Vec<_> = self.homes.iter().map(|home| home.url.clone()).collect();
-        all.sort();
         let mut shares = Vec::new();
-        eventually("one node calls each relay", || {
+        await_progress("one node calls each relay", || {
             shares = nodes.iter().map(|node| live_urls(cluster, *node)).collect();
-            let mut called = shares.concat();
-            called.sort();
-            called == all && self.homes.iter().all(|home| home.metric("zeolite_connections") == 1)
+            let called = shares.concat();
+            let surplus_or_lack = |home: &RelayProcess| {
+                let callers = called.iter().filter(|url| **url == home.url).count() as u64;
+                callers.abs_diff(1) + home.metric("zeolite_connections").abs_diff(1)
+            };
+            self.homes.iter().map(surplus_or_lack).sum()
         });
+        assert_eq!(shares.concat().len(), PEOPLE, "{shares:?}");
         shares
     }
 }
@@ -76,7 +80,11 @@ fn live_urls(cluster: &Cluster, node: usize) -> Vec<String> {
 #[test]
 fn one_node_calls_each_host_and_the_others_take_over_while_it_is_down() {
     let mut network = Network::start();
-    let mut cluster = Cluster::new(None, &network.table()).started();
+    // With people, each start waits 15 seconds for their lists, so only a full run collects them.
+    let urls: Vec<_> = network.homes.iter().map(|home| home.url.clone()).collect();
+    let table =
+        if scaled(100) < 100 { format!("[[mirror]]\nurls = {urls:?}") } else { network.table() };
+    let mut cluster = Cluster::new(None, &table).started();
     let shares = network.await_one_caller_each(&cluster, &[0, 1, 2]);
     network.publish_notes("live");
     (0..3).for_each(|node| cluster.await_events(node, &network.events));

@@ -2,14 +2,14 @@
 //! nodes.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, Ids, WsClient, eventually, id_of, now};
+use zeolite_testkit::{Factory, Ids, TestRng, WsClient, eventually, for_seeds, id_of, now, scaled};
 
 use super::nats::Nats;
 use super::{Cluster, variable};
@@ -27,6 +27,8 @@ struct Tally {
 #[derive(Default)]
 struct Load {
     tally: Mutex<Tally>,
+    /// Gives each publisher's connection a key of its own.
+    connections: AtomicU64,
     is_over: AtomicBool,
 }
 
@@ -55,7 +57,7 @@ impl Load {
     }
 
     fn publish(&self, mut client: WsClient) {
-        let mut factory = Factory::new(rand::random());
+        let mut factory = Factory::new(self.connections.fetch_add(1, Ordering::Relaxed));
         for nth in (0..).take_while(|_| !self.is_over.load(Ordering::Relaxed)) {
             let kind = [1, 1, 1, 1059, 20_001][nth % 5];
             let event = factory.draft(0).at(now()).kind(kind).content(&nth.to_string()).build();
@@ -92,6 +94,10 @@ impl Load {
 
 #[test]
 fn upgrades_and_kills_lose_no_acknowledged_event_and_double_no_delivery() {
+    for_seeds(1, upgrade_and_kill);
+}
+
+fn upgrade_and_kill(rng: &mut TestRng) {
     let Some(mut nats) = Nats::started() else { return };
     let mut cluster = Cluster::new(Some(&nats), "").started();
     let (load, publishers) = Load::start(&cluster);
@@ -107,13 +113,13 @@ fn upgrades_and_kills_lose_no_acknowledged_event_and_double_no_delivery() {
     // An upgraded relay is no child of the test, and could not be killed.
     (0..3).for_each(|node| cluster[node].signal("TERM"));
     for node in 0..3 {
-        assert!(cluster.nodes[node].as_mut().unwrap().wait().success());
+        assert!(cluster.nodes[node].as_mut().expect("it runs").wait().success());
         cluster.start(node);
     }
 
     // Processes 3 to 5 are NATS. An election takes seconds, so the short run spares them.
     let (kills, processes) = variable("CLUSTER_KILLS").map_or((3, 3), |kills| (kills, 6));
-    let (mut rng, mut killed) = (rand::rng(), [0; 6]);
+    let mut killed = [0; 6];
     while killed.iter().sum::<usize>() < kills {
         load.await_progress(rng.random_range(1..100));
         let victims = (0..rng.random_range(1..=2)).map(|_| rng.random_range(0..processes));
@@ -132,7 +138,7 @@ fn upgrades_and_kills_lose_no_acknowledged_event_and_double_no_delivery() {
         }
     }
     load.is_over.store(true, Ordering::Relaxed);
-    publishers.into_iter().for_each(|publisher| publisher.join().unwrap());
+    publishers.into_iter().for_each(|publisher| publisher.join().expect("no panic"));
 
     (0..3).for_each(|node| cluster.await_health(node, "ok"));
     let export = |node: &str| BTreeSet::from_iter(cluster.dir.export(node));
@@ -154,7 +160,7 @@ fn upgrades_and_kills_lose_no_acknowledged_event_and_double_no_delivery() {
 fn reloads_double_no_delivery_between_mirrors() {
     let cluster = Cluster::new(None, "").started();
     let (load, publishers) = Load::start(&cluster);
-    for node in (0..3).cycle().take(6) {
+    for node in (0..3).cycle().take(scaled(6) as usize) {
         load.await_progress(20);
         cluster.run(node, "reload");
     }

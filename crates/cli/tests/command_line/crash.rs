@@ -9,7 +9,7 @@ use rand::RngExt;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
 use zeolite_testkit::{
-    Factory, OracleStore, TestDir, TestRng, Universe, WsClient, ids_of, run_seeds,
+    Factory, OracleStore, TestDir, TestRng, Universe, WsClient, for_seeds, ids_of,
 };
 
 use crate::support::test_dir;
@@ -101,7 +101,7 @@ fn is_judged_in_order(event: &Value) -> bool {
 /// replaced, deleted or wiped are gone, and the store is whole.
 #[test]
 fn what_was_acknowledged_survives_a_kill() {
-    run_seeds("what_was_acknowledged_survives_a_kill", 1, |rng| {
+    for_seeds(1, |rng| {
         let dir = test_dir();
         let mut publishers: Vec<_> =
             (0..PUBLISHERS).map(|_| Publisher::new(rng.random(), rng)).collect();

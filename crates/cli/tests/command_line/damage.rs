@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use rand::{Rng, RngExt};
 use serde_json::json;
 use zeolite_testkit::{
-    CommandOutput, Factory, PATIENCE, RelayProcess, TestDir, TestRng, eventually, run_seeds,
+    CommandOutput, Factory, PATIENCE, RelayProcess, TestDir, TestRng, eventually, for_seeds,
 };
 
 use crate::pages::{DataFile, PAGE};
@@ -68,7 +68,7 @@ fn damage(rng: &mut TestRng, data: &mut Vec<u8>) -> usize {
 fn damaged_stores_give_nothing_wrong_and_can_be_saved() {
     let dir = test_dir();
     let (data, originals) = filled(&dir);
-    run_seeds("damaged_stores_give_nothing_wrong_and_can_be_saved", 40, |rng| {
+    for_seeds(40, |rng| {
         let mut data = data.clone();
         let lost_max = damage(rng, &mut data);
         let name = format!("damaged-{}", rng.random::<u64>());

@@ -1,9 +1,11 @@
 //! The control characters of strangers do not reach a terminal.
 
+use std::io::{BufRead, BufReader};
+
 use serde_json::json;
 use zeolite_testkit::{Factory, eventually};
 
-use crate::support::{TIME, test_dir};
+use crate::support::{TIME, open_terminal, test_dir};
 
 const HOSTILE: &str = "a\u{9b}2J\u{202e}\u{2066}\u{7f}\u{1b}[Hé";
 const ESCAPED: &str = r"a\u009b2J\u202e\u2066\u007f\u001b[Hé";
@@ -32,15 +34,13 @@ fn scan_admin_errors_and_the_log_escape_and_an_export_keeps_its_bytes() {
     assert!(dir.export("db")[0].contains("a\u{9b}2J\u{202e}"));
 }
 
-/// `script` of util-linux runs a command in a terminal of its own.
-#[cfg(target_os = "linux")]
 #[test]
 fn export_to_a_terminal_escapes() {
     let dir = test_dir();
     dir.write_lines("events", &[Factory::new(1).note(0, TIME, HOSTILE)]);
     dir.ok("import events --db db");
-    let export = format!("'{}' export --db db", env!("CARGO_BIN_EXE_zeolite-relay"));
-    let mut command = dir.command_of("script", "--quiet --return /dev/null --command");
-    let shown = zeolite_testkit::CommandOutput::of(command.arg(export));
-    assert!(shown.code == 0 && shown.stdout.contains(ESCAPED), "{shown:?}");
+    let (terminal, output) = open_terminal();
+    let mut export = dir.command("export --db db").stdout(output).spawn().unwrap();
+    let shown = BufReader::new(&terminal).lines().next().unwrap().unwrap();
+    assert!(export.wait().unwrap().success() && shown.contains(ESCAPED), "{shown:?}");
 }

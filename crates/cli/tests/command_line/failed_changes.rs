@@ -5,7 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 
 use serde_json::json;
 use zeolite_store::FORMAT_VERSION;
-use zeolite_testkit::{Factory, RelayProcess, TestDir};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, skips_without_loopback_range};
 
 use crate::policy_program::{ACCEPT_ALL, write_with_mode};
 use crate::support::{SECRET, TIME, test_dir};
@@ -73,6 +73,9 @@ impl Fixture {
 
 #[test]
 fn broken_file_is_found_before_connections_are_suspended() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let fixture = Fixture::start();
     let dir = &fixture.dir;
     for (name, text, mode, reason) in [
@@ -100,6 +103,9 @@ fn broken_file_is_found_before_connections_are_suspended() {
 
 #[test]
 fn way_back_needs_no_file() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let fixture = Fixture::start();
     let dir = &fixture.dir;
     for name in ["mirror.key", "cluster.key", "ca.pem"] {
@@ -150,6 +156,9 @@ fn claim_format(dir: &TestDir, from: u32, to: u32) {
 /// To the new process the store looks like that of another release.
 #[test]
 fn upgrade_to_another_format_is_refused_and_converts_nothing() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let fixture = Fixture::start();
     let dir = &fixture.dir;
     for (format, advice) in

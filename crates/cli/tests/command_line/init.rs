@@ -1,12 +1,11 @@
 //! `init`, and paths that begin with `~`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::Write;
 
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use zeolite_testkit::{CommandOutput, RelayProcess, TestDir, free_port};
 
-use crate::support::{PUBLIC, SECRET, test_dir};
+use crate::support::{PUBLIC, SECRET, open_terminal, test_dir};
 
 /// NIP-19's examples.
 const NPUB: &str = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
@@ -20,11 +19,7 @@ fn settings(dir: &TestDir, file: &str) -> toml::Table {
 
 /// Runs the program on a terminal at which these lines are typed.
 fn typing(dir: &TestDir, line: &str, typed: &str) -> CommandOutput {
-    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
-    grantpt(&terminal).and_then(|()| unlockpt(&terminal)).expect("it is ours");
-    let name = ptsname(&terminal, Vec::new()).expect("it has a name");
-    let input = File::open(name.to_str().expect("UTF-8")).expect("its other end");
-    let mut terminal = File::from(terminal);
+    let (mut terminal, input) = open_terminal();
     terminal.write_all(typed.as_bytes()).expect("it takes input");
     CommandOutput::of(dir.command(line).stdin(input))
 }

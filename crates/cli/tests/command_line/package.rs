@@ -3,7 +3,7 @@
 use std::fs;
 
 use zeolite_store::FORMAT_VERSION;
-use zeolite_testkit::{CommandOutput, TestDir, skip};
+use zeolite_testkit::{CommandOutput, TestDir, skips_without};
 
 use crate::policy_program::write_with_mode;
 use crate::support::test_dir;
@@ -59,8 +59,8 @@ fn shell(dir: &TestDir, script: &str) -> String {
 #[test]
 fn package_asks_nothing_and_never_puts_its_sample_in_the_place_of_settings() {
     let dir = test_dir();
-    if dir.command_of("dpkg", "--version").output().is_err() {
-        return skip("dpkg is missing; install it");
+    if skips_without("dpkg") {
+        return;
     }
     shell(&dir, PACK);
     let dpkg = |action: &str| {

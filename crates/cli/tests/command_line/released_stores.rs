@@ -10,7 +10,9 @@ use std::time::Duration;
 use rand::RngExt;
 use serde_json::{Value, json};
 use zeolite_store::{FORMAT_VERSION, format_of};
-use zeolite_testkit::{CommandOutput, Factory, TestDir, id_of, ids_of, oracle_matches, run_seeds};
+use zeolite_testkit::{
+    CommandOutput, Factory, TestDir, for_seeds, id_of, ids_of, oracle_matches, scaled,
+};
 
 use crate::support::{TIME, sorted, test_dir};
 
@@ -293,9 +295,9 @@ fn kill_conversion(dir: &TestDir, after: Duration) -> u32 {
 
 #[test]
 fn conversion_that_is_killed_at_any_moment_loses_nothing() {
-    run_seeds("conversion_that_is_killed_at_any_moment_loses_nothing", 1, |rng| {
+    for_seeds(1, |rng| {
         let mut left = BTreeSet::new();
-        for format in 1..FORMAT_VERSION {
+        for format in (1..FORMAT_VERSION).take(scaled(FORMAT_VERSION.into()) as usize) {
             let mut dir = released(format);
             // The delay follows the speed of the machine: it grows until kills come too late.
             let mut delay_us = 200;

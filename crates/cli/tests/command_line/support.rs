@@ -1,5 +1,9 @@
 //! The relay's program in temporary directories.
 
+use std::fs::File;
+
+use rustix::fs::{Mode, OFlags};
+use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use zeolite_testkit::{CommandOutput, TestDir};
 
 /// When events of these tests were made, if it does not matter.
@@ -24,4 +28,14 @@ pub(crate) fn admin(dir: &TestDir, url: &str, words: &[&str]) -> CommandOutput {
 pub(crate) fn sorted(mut lines: Vec<String>) -> Vec<String> {
     lines.sort();
     lines
+}
+
+/// A pseudoterminal: the user's end, and the program's end.
+pub(crate) fn open_terminal() -> (File, File) {
+    let user = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
+    grantpt(&user).and_then(|()| unlockpt(&user)).expect("it is ours");
+    let name = ptsname(&user, Vec::new()).expect("it has a name");
+    let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let program = rustix::fs::open(name, flags, Mode::empty()).expect("its other end");
+    (user.into(), program.into())
 }

@@ -11,6 +11,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use serde_json::json;
 use zeolite_testkit::{
     CommandOutput, Factory, RelayEndpoint, TestDir, eventually, ids_of, now, signal,
+    skips_without_loopback_range,
 };
 
 use crate::support::{TIME, test_dir};
@@ -199,10 +200,11 @@ fn store_and_port_of_the_environment_and_the_file_are_left_alone() {
     }
 }
 
-/// Only Linux has further addresses on loopback.
-#[cfg(target_os = "linux")]
 #[test]
 fn explicit_address_is_in_the_url() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let dir = test_dir();
     for flag in ["--listen ", "--set listen="] {
         let (_process, relay) = start(&dir, &format!("--temporary {flag}127.0.0.2:0"));

@@ -1,7 +1,7 @@
 //! `upgrade`: a new process continues the connections, or the old one does.
 
 use std::io::Write;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::symlink;
 use std::os::unix::net::UnixDatagram;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,7 +12,8 @@ use std::{fs, thread};
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocket};
 use zeolite_testkit::{
-    Factory, PATIENCE, RelayEndpoint, RelayProcess, TestDir, WsClient, eventually, signal,
+    Factory, PATIENCE, RelayEndpoint, RelayProcess, TestDir, WsClient, eventually, free_port,
+    signal,
 };
 
 use crate::support::{TIME, test_dir};
@@ -230,8 +231,7 @@ fn systemd_is_told_the_new_process_and_the_old_one_ends() {
 
 #[test]
 fn metrics_address_and_page_continue_through_reload_and_upgrade() {
-    // No other test draws ports of this address.
-    let address = TcpListener::bind("127.0.0.99:0").unwrap().local_addr().unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let (dir, monitor) = (test_dir(), RelayEndpoint::new(address));
     let relay = serve_installed(&dir);
     let mut client = relay.client();

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use zeolite_testkit::{Factory, eventually, free_port, ids_of, now};
+use zeolite_testkit::{Factory, eventually, free_port, ids_of, now, skips_without};
 
 use super::guide::Guide;
 use crate::support::{ids_at, publish};
@@ -11,6 +11,9 @@ const KEY_FILE: &str = "etc/zeolite/cluster.key";
 
 #[test]
 fn page_on_a_cluster_works() {
+    if skips_without("openssl") {
+        return;
+    }
     let ports = [(); 3].map(|()| free_port());
     let mut page = include_str!("../../../../docs/cluster-nats.md").to_owned();
     for (machine, port) in (1..).zip(ports) {

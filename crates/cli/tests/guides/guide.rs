@@ -20,7 +20,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use toml::{Table, Value};
-use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir, free_port};
+use zeolite_testkit::{
+    CommandOutput, PATIENCE, RelayEndpoint, RelayProcess, TestDir, free_port, is_on_path,
+};
 
 pub(crate) const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
 pub(crate) const PACKAGED_CONFIGURATION: &str =
@@ -210,7 +212,11 @@ impl Guide {
         let only_looks = command.starts_with("curl") || command.contains(" status");
         let start = Instant::now();
         loop {
-            let ran = CommandOutput::of(&mut self.shell(command));
+            let ran = if command.starts_with("curl") && !is_on_path("curl") {
+                get_without_curl(command)
+            } else {
+                CommandOutput::of(&mut self.shell(command))
+            };
             let printed = || ran.stdout.lines().chain(ran.stderr.lines());
             let missing =
                 samples.iter().find(|sample| !printed().any(|line| resembles(line, sample)));
@@ -232,7 +238,11 @@ impl Guide {
             self.dir.path("bin").display(),
             std::env::var("PATH").expect("a PATH")
         );
-        let mut shell = self.dir.command_of("bash", "-o pipefail -c");
+        let mut shell = if is_on_path("bash") {
+            self.dir.command_of("bash", "-o pipefail -c")
+        } else {
+            self.dir.command_of("sh", "-c")
+        };
         shell.arg(format!("{}{command}", self.assignments));
         shell
             .env("PATH", path)
@@ -241,6 +251,16 @@ impl Guide {
             .env("ZEOLITE_LISTEN", format!("127.0.0.1:{}", self.port));
         shell
     }
+}
+
+/// Fetches the URL at the end of a `curl` command.
+fn get_without_curl(command: &str) -> CommandOutput {
+    let (_, url) = command.split_once("http://").expect(command);
+    let (address, path) = url.split_at(url.find('/').expect(command));
+    let answer = RelayEndpoint::new(address.parse().expect(command)).get(path, "");
+    let (head, body) = answer.split_once("\r\n\r\n").expect(&answer);
+    let has_failed = command.contains(" -f") && !head.starts_with("HTTP/1.1 200");
+    CommandOutput { code: has_failed.into(), stdout: body.to_owned(), stderr: String::new() }
 }
 
 /// Where `cargo test --workspace` puts the examples of all crates.

@@ -81,7 +81,9 @@ fn personal_relay_fills_itself_and_only_its_owner_writes() {
     guide.run("echo allow_private = true >> relay.toml", &[]);
     guide.follow_until("With the Debian package");
     let relay = &guide.servers[0];
-    assert!(!relay.log().contains("WARN"), "{}", relay.log());
+    // The limit on open files belongs to the machine, not to the guide.
+    let is_warning = |line: &str| line.contains("WARN") && !line.contains("limit on open files");
+    assert!(!relay.log().lines().any(is_warning), "{}", relay.log());
     people.skip_to(now());
     let new = people.note(BOB);
     home.hold([&new]);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use serde_json::Value;
-use zeolite_testkit::{TestRng, WsClient, eventually, id_of, ids_of, run_seeds};
+use zeolite_testkit::{TestRng, WsClient, eventually, for_seeds, id_of, ids_of, scaled};
 
 use crate::support::{BASE, Ids, Relay, ids_at, notes, publish};
 
@@ -91,12 +91,12 @@ fn traffic(
 /// and the last reconnect delivers as the first.
 #[test]
 fn kills_heal() {
-    run_seeds("kills_heal", 1, heal);
+    for_seeds(1, heal);
 }
 
 fn heal(rng: &mut TestRng) {
     let mut upstream = Relay::start("");
-    publish(&upstream.url, &notes(51, BASE, 2000));
+    publish(&upstream.url, &notes(51, BASE, scaled(2000)));
     let proxy = Proxy::start(&upstream.url);
     let mirror = format!("[[mirror]]\nurl = \"{}\"\ndir = \"both\"\nname = \"up\"\n", proxy.url);
     let mut sink = Relay::start(&mirror);

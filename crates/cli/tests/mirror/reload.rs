@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use zeolite_testkit::{
     Factory, RelayEndpoint, RelayProcess, TestDir, eventually, id_of, ids_of, now,
+    skips_without_loopback_range,
 };
 
 use crate::fake_relay::{Behaviour, FakeRelay};
@@ -239,6 +240,9 @@ fn mirror_restarts_only_if_its_key_file_has_another_key() {
 
 #[test]
 fn failed_reload_leaves_mirrors_connected() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let upstream = fake_relay();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let (relay, _) = Reloadable::start_beside(&taken, &table("m", &upstream.url, ""));
@@ -260,6 +264,9 @@ fn failed_reload_leaves_mirrors_connected() {
 
 #[test]
 fn mirrors_end_in_order_and_start_again_when_the_store_is_opened_again() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let upstream = fake_relay();
     let mirror = table("m", &upstream.url, "");
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -10,7 +10,7 @@ use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use zeolite_mirror::{Connection, Connector, RelayAddress};
-use zeolite_testkit::{CommandOutput, PATIENCE};
+use zeolite_testkit::{CommandOutput, PATIENCE, skips_without};
 
 use crate::support::{BASE, Mirror, Relay, notes, publish};
 use crate::tcp_server::{block_on, connect, first_failure};
@@ -93,12 +93,15 @@ fn write_marked_certificate(mirror: &Mirror, from_year: i32, until_year: i32) {
 
 #[test]
 fn certificate_of_the_documented_command_is_trusted_with_ca() {
+    if skips_without("openssl") {
+        return;
+    }
     let mut lines = include_str!("../../../../docs/tls.md").lines().map(str::trim);
     let arguments = lines.find_map(|line| line.strip_prefix("openssl ")).expect("the command");
     let mirror = Mirror::new();
     let mut openssl = Command::new("openssl");
     openssl.args(arguments.split(' ')).current_dir(mirror.0.path(""));
-    let made = CommandOutput::from(openssl.output().expect("this test needs openssl"));
+    let made = CommandOutput::of(&mut openssl);
     assert_eq!(made.code, 0, "{made:?}");
     let relay = relay_with_certificate(&mirror);
     mirror.ok(&format!("wss://localhost:{}", relay.addr.port()), "--once --ca cert.pem");

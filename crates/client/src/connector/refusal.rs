@@ -188,7 +188,7 @@ fn without_secrets(path: &str, own_path: &str) -> String {
 mod tests {
     use hyper::header::{HeaderName, HeaderValue};
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn any_header_is_explained_without_the_secret() {
-        run_seeds("any_header_is_explained_without_the_secret", 2000, |rng| {
+        for_seeds(2000, |rng| {
             let starts = ["https://b/", "//b/", "/x", "x", "?", ""];
             let pieces = ["s3cret", "S3CRET", "/", "?", "=", "%2F", "#", "9", "x", "\t", "é", "."];
             let mut value = starts[rng.random_range(0..starts.len())].to_owned();

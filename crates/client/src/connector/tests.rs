@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::task::AbortOnDropHandle;
-use zeolite_testkit::PATIENCE;
+use zeolite_testkit::{PATIENCE, temp_dir};
 
 use super::*;
 
@@ -254,7 +254,7 @@ async fn traffic_of_siblings_is_summed() {
 #[tokio::test]
 async fn sibling_with_tls_reads_the_authorities_of_a_template_without() {
     let server = serve("").await;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let ca = dir.path().join("missing.pem");
     let template = Connector::new(address("ws://a.example"), Some(&ca), PATIENCE).unwrap();
     let url = address(&format!("wss://127.0.0.1:{}", server.port));

@@ -3,7 +3,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use zeolite_proto::{Event, EventParser, Timestamp};
-use zeolite_testkit::{Factory, run_seeds};
+use zeolite_testkit::{Factory, for_seeds};
 
 use super::*;
 
@@ -17,7 +17,7 @@ fn event(factory: &mut Factory, nth: usize, bytes: usize) -> Event {
 /// The stream loses, repeats and reorders, and is away from second 5 to 18.
 #[test]
 fn ticket_returns_once_and_is_confirmed_only_if_its_event_is_in_the_stream() {
-    run_seeds("ticket_returns_once", 8, |rng| {
+    for_seeds(8, |rng| {
         let (mut factory, mut replicator) = (Factory::unsigned(1), Replicator::default());
         let (mut events, mut stream, mut acks) = (Vec::new(), BTreeSet::new(), Vec::new());
         let (mut confirmed, mut lost) = (Vec::new(), Vec::new());

@@ -59,7 +59,7 @@ impl<'a> Login<'a> {
 mod tests {
     use rand::RngExt;
     use rand::seq::IndexedRandom;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -81,7 +81,7 @@ mod tests {
     fn file_is_read_whatever_its_line_ends_and_margins() {
         let seed = KeyPair::new_user().seed().unwrap();
         let creds = creds(&seed);
-        run_seeds("file_is_read_whatever_its_line_ends_and_margins", 100, |rng| {
+        for_seeds(100, |rng| {
             for (lines, jwt) in [(&creds[..], Some(JWT)), (&creds[4..], None), (&creds[5..6], None)]
             {
                 let mut pick = |choices: &[&'static str]| *choices.choose(rng).unwrap();
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn damaged_file_is_never_quoted() {
         let seed = KeyPair::new_user().seed().unwrap();
-        run_seeds("damaged_file_is_never_quoted", 500, |rng| {
+        for_seeds(500, |rng| {
             let mut file = creds(&seed).join("\n");
             let start = rng.random_range(0..file.len());
             let end = file.len().min(start + rng.random_range(0..70));

@@ -1,7 +1,7 @@
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
 use sha2::{Digest, Sha256};
-use zeolite_testkit::{run_seeds, skip_for_processor};
+use zeolite_testkit::{for_seeds, skip_for_processor};
 
 use super::*;
 
@@ -38,7 +38,7 @@ fn every_length_has_the_hash_of_sha2() {
 #[test]
 fn uneven_messages_in_any_order_have_the_hashes_of_sha2() {
     let kernels = kernels();
-    run_seeds("uneven_messages_in_any_order_have_the_hashes_of_sha2", 20, |rng| {
+    for_seeds(20, |rng| {
         for kernel in &kernels {
             let mut lanes = Sha256Lanes::new(*kernel);
             let mut oracle = Sha256::new();

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use std::{env, fs, thread};
 
 use zeolite_db::{Db, Error, Filter};
-use zeolite_testkit::{Factory, PATIENCE};
+use zeolite_testkit::{Factory, PATIENCE, scaled, temp_dir};
 
 use crate::{deletion, insert, notes, open, options};
 
@@ -91,14 +91,14 @@ async fn run_child(dir: &str) {
 }
 
 #[test]
-fn consumer_killed_200_times_skips_nothing() {
+fn consumer_killed_many_times_skips_nothing() {
     if let Ok(dir) = env::var(CHILD_DIR) {
         return run_child(&dir);
     }
-    let (dir, mut last) = (tempfile::tempdir().unwrap(), 0);
-    for kill in 0..200 {
+    let (dir, mut last) = (temp_dir(), 0);
+    for kill in 0..scaled(200).max(7) as usize {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["consumer_killed_200_times", "--nocapture"]).env(CHILD_DIR, dir.path());
+        command.args(["consumer_killed_many_times", "--nocapture"]).env(CHILD_DIR, dir.path());
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         for (at, time) in lines.filter_map(|line| line.unwrap().parse::<u64>().ok()).enumerate() {
@@ -110,5 +110,5 @@ fn consumer_killed_200_times_skips_nothing() {
         }
         assert!(!child.wait().unwrap().success());
     }
-    assert!(last > 500, "the children stopped at {last}");
+    assert!(last > scaled(500), "the children stopped at {last}");
 }

@@ -26,14 +26,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde_json::Value;
 use tempfile::TempDir;
 use zeolite_db::{Db, Durability, Event, Options, Timestamp};
-use zeolite_testkit::{Factory, id_of};
+use zeolite_testkit::{Factory, id_of, temp_dir};
 
 fn options() -> Options {
     Options { durability: Durability::Fast, ..Options::default() }
 }
 
 fn open_with(options: Options) -> (TempDir, Db) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let db = Db::open_with(&dir, options).unwrap();
     (dir, db)
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rand::RngExt;
 use serde_json::{Value, json};
 use zeolite_db::{Db, Event, Feed, Filter, Observer, PubKey};
-use zeolite_testkit::{Factory, OracleStore, TestRng, Universe, run_seeds};
+use zeolite_testkit::{Factory, OracleStore, TestRng, Universe, for_seeds};
 
 use crate::{insert, open_at};
 
@@ -78,7 +78,7 @@ fn unlimited(filters: &[Value]) -> Vec<Value> {
 
 #[test]
 fn feeds_and_observers_equal_fresh_queries() {
-    run_seeds("feeds_and_observers_equal_fresh_queries", 100, |rng| {
+    for_seeds(100, |rng| {
         let mut now = Universe::now(rng);
         let (_dir, db, set_clock) = open_at(now);
         let mut universe = Universe::new(Factory::new(rng.random()));

@@ -50,7 +50,7 @@ fn wraps() -> &'static (TempDir, PathBuf, Vec<Event>) {
 }
 
 fn generated(shape: Shape, events: usize) -> (TempDir, PathBuf, Vec<Event>) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = zeolite_testkit::temp_dir();
     let path = dir.path().join("corpus.ndjson");
     generate(&path, shape, events, SEED, |_| {}).unwrap();
     let events = Stored::open(&path).unwrap().collect::<Result<_, _>>().unwrap();

@@ -13,7 +13,7 @@ use zeolite_loadgen::corpus::{
     import, verify,
 };
 use zeolite_proto::{Event, EventParser, Timestamp};
-use zeolite_testkit::{Factory, OracleStore, Universe, id_of, run_seeds};
+use zeolite_testkit::{Factory, OracleStore, Universe, for_seeds, id_of, temp_dir};
 
 fn events(shape: Shape, count: usize) -> Vec<Event> {
     Generator::new(shape, count, SEED).flatten().collect()
@@ -33,7 +33,7 @@ fn share(events: &[Event], is_counted: impl Fn(&Event) -> bool) -> f64 {
 /// as `network-v3`.
 #[test]
 fn generated_corpora_never_change() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("corpus.ndjson");
     let classic = generate(&path, Shape::Classic, 2_000, SEED, |_| {}).unwrap();
     assert_eq!(classic.fingerprint, "c814b8c6a6e747dc");
@@ -51,7 +51,7 @@ fn generated_corpora_never_change() {
 
 #[test]
 fn corpus_is_compressed_if_its_name_says_so() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("corpus.ndjson.zst");
     let manifest = generate(&path, Shape::Classic, 100, SEED, |_| {}).unwrap();
     let lines = zstd::decode_all(fs::File::open(&path).unwrap()).unwrap();
@@ -127,7 +127,7 @@ fn effective_set_of_network_does_not_depend_on_the_clock() {
 /// NIP-01, NIP-09, NIP-40, NIP-62.
 #[test]
 fn effective_set_is_that_of_the_oracle_store() {
-    run_seeds("effective_set_is_that_of_the_oracle_store", 300, |rng| {
+    for_seeds(300, |rng| {
         let mut universe = Universe::new(Factory::unsigned(rng.random()));
         let now = Universe::now(rng);
         let count = rng.random_range(1..80);
@@ -172,7 +172,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<Event>> {
 
 #[test]
 fn changed_files_are_not_taken_for_corpora() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("corpus.ndjson");
     let manifest = generate(&path, Shape::Classic, 700, SEED, |_| {}).unwrap();
     assert_eq!(read(&path).unwrap(), events(Shape::Classic, 700));
@@ -196,7 +196,7 @@ fn changed_files_are_not_taken_for_corpora() {
 
 #[test]
 fn import_keeps_each_good_event_once_and_in_order() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("corpus.ndjson");
     let good = events(Shape::Network, 300);
     let mut lines: Vec<_> =
@@ -216,7 +216,7 @@ fn import_keeps_each_good_event_once_and_in_order() {
 /// A command ends with this code, and prints this among other things.
 #[test]
 fn exit_codes_tell_scripts_what_happened() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let check = |line: &str, code: i32, said: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_zeolite-load"));
         let output = command.args(line.split(' ')).current_dir(dir.path()).output().unwrap();

@@ -88,7 +88,7 @@ fn eight_inboxes_hold_500_wraps_and_most_hold_few() {
 /// A change of the generator that fails here needs a new name: `messenger-v2`.
 #[test]
 fn corpus_never_changes_and_verifies() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = zeolite_testkit::temp_dir();
     let path = dir.path().join("corpus.ndjson");
     let manifest = generate(&path, Shape::Messenger, 2_000, SEED, |_| {}).unwrap();
     assert_eq!(manifest.fingerprint, "8f49cdef76e4d01e");
@@ -98,7 +98,7 @@ fn corpus_never_changes_and_verifies() {
 /// The file has more blocks than are read ahead.
 #[test]
 fn file_is_read_whole_and_in_order_with_any_line_ends() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = zeolite_testkit::temp_dir();
     let path = dir.path().join("corpus.ndjson");
     generate(&path, Shape::Messenger, 2_500, SEED, |_| {}).unwrap();
     let text = std::fs::read_to_string(&path).unwrap();
@@ -111,7 +111,7 @@ fn file_is_read_whole_and_in_order_with_any_line_ends() {
 
 #[test]
 fn commands_take_the_short_name_and_explain_a_wrong_corpus() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = zeolite_testkit::temp_dir();
     let check = |line: &str, code: i32, said: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_zeolite-load"));
         let output = command.args(line.split(' ')).current_dir(dir.path()).output().unwrap();

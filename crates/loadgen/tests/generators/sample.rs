@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use zeolite_loadgen::corpus::{generate_sample, verify};
-use zeolite_testkit::now;
+use zeolite_testkit::{now, temp_dir};
 
 const COMMITTED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/sample.ndjson");
 
@@ -22,7 +22,7 @@ fn tag_values<'e>(event: &'e Value, name: &str) -> Vec<&'e str> {
 
 #[test]
 fn committed_sample_is_what_the_generator_gives() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("sample.ndjson");
     let manifest = generate_sample(&path).unwrap();
     assert!(

@@ -72,7 +72,7 @@ fn choose_relays(candidates: &[Candidate<'_>], relays_max: usize) -> Vec<usize> 
 mod tests {
     use rand::RngExt;
     use zeolite_proto::PubKey;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
     use crate::collector::wants::Topic;
@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn everybody_is_live_on_two_relays_and_the_choice_is_stable() {
-        run_seeds("everybody_is_live_on_two_relays_and_the_choice_is_stable", 30, |rng| {
+        for_seeds(30, |rng| {
             let relays: Vec<Wants> = (1..12)
                 .map(|rank| wants((0..40).filter(|_| rng.random_range(0..=rank) == 0)))
                 .collect();

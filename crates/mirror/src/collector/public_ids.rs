@@ -116,13 +116,13 @@ fn write_synced(mut file: File, text: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
     #[test]
     fn torn_file_loses_only_the_ids_behind_the_tear() {
-        run_seeds("torn_file_loses_only_the_ids_behind_the_tear", 10, |rng| {
+        for_seeds(10, |rng| {
             let dir = tempfile::tempdir().expect("a directory");
             let path = dir.path().join(FILE);
             let ids: Vec<EventId> = (0..10).map(|_| EventId(rng.random())).collect();

@@ -96,7 +96,7 @@ fn has_host(address: &RelayAddress, allows_private: bool) -> bool {
 mod tests {
     use rand::RngExt;
     use rand::seq::IndexedRandom;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -179,7 +179,7 @@ mod tests {
             "?",
             ":7",
         ];
-        run_seeds("mended_url_reads_as_itself", 20, |rng| {
+        for_seeds(20, |rng| {
             for _ in 0..500 {
                 let length = rng.random_range(0..9);
                 let entry: String =

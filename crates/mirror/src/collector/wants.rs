@@ -225,13 +225,13 @@ fn mentions(template: &Filter, people: &[PubKey], kinds: &[u16]) -> Vec<Filter> 
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
     #[test]
     fn batches_stay_few_and_new_people_never_join_known_ones() {
-        run_seeds("batches_stay_few_and_new_people_never_join_known_ones", 10, |rng| {
+        for_seeds(10, |rng| {
             let mut batches = Batches::default();
             let mut people: Vec<PubKey> = Vec::new();
             for _ in 0..40 {

@@ -234,7 +234,7 @@ fn fingerprints(answer: &[u8]) -> Option<Vec<u8>> {
 mod tests {
     use negentropy::{Id, Negentropy, NegentropyStorageVector};
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn survey_finds_added_and_removed_items_and_little_else() {
-        run_seeds("survey_finds_added_and_removed_items_and_little_else", 50, |rng| {
+        for_seeds(50, |rng| {
             let count = (1 << rng.random_range(0..18)) + rng.random_range(0..200);
             let frame_bytes = if rng.random_ratio(1, 4) { 4096 } else { 500_000 };
             let mut item = || (rng.random_range(0..count), rng.random());

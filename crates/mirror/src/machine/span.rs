@@ -172,7 +172,7 @@ impl Spans {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -213,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_set_of_spans_equals_a_set_of_seconds() {
-        run_seeds("a_set_of_spans_equals_a_set_of_seconds", 50, |rng| {
+        for_seeds(50, |rng| {
             let mut spans = Spans::default();
             let mut seconds = [false; 40];
             for _ in 0..30 {

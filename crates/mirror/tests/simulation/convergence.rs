@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use zeolite_mirror::{Direction, Mode, Phase, Settings};
 use zeolite_proto::{Event, Filter, Kind};
-use zeolite_testkit::{Factory, TestRng, Universe, run_seeds};
+use zeolite_testkit::{Factory, TestRng, Universe, for_seeds_including};
 
 use crate::simulator::Simulator;
 use crate::store::parse;
@@ -84,7 +84,7 @@ fn is_kept(event: &Event) -> bool {
 /// Apart from what their rules explain, and without endless messages.
 #[test]
 fn both_sides_are_equal_once_nothing_fails() {
-    run_seeds("both_sides_are_equal_once_nothing_fails", 40, |rng| {
+    for_seeds_including(&[2_115_462_147, 3_944_888_962], 40, |rng| {
         let mut universe = Universe::new(Factory::unsigned(rng.random_range(0..1000)));
         let behaviour = draw_habits(rng);
         let settings = Settings {

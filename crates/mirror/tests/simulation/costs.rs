@@ -3,7 +3,7 @@
 use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Direction, End, Mode, Settings};
 use zeolite_proto::{Event, Filter};
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds};
 
 use crate::simulator::WALL;
 use crate::store::parse;
@@ -41,7 +41,7 @@ fn upload_of_few_events_downloads_few_ids() {
 
 #[test]
 fn upload_sends_exactly_what_the_relay_lacks() {
-    run_seeds("upload_sends_exactly_what_the_relay_lacks", 30, |rng| {
+    for_seeds(30, |rng| {
         let events = history(rng.random_range(0..1_500), rng.random_range(0..3), &[1]);
         let [here, there]: [f64; 2] = [(); 2].map(|()| rng.random::<f64>().powi(3));
         let theirs: Vec<_> =
@@ -58,7 +58,7 @@ fn upload_sends_exactly_what_the_relay_lacks() {
 
 #[test]
 fn greeting_before_an_empty_page_of_deletions_does_not_shorten_the_lists() {
-    run_seeds("greeting_before_an_empty_page_of_deletions_does_not_shorten_the_lists", 2, |rng| {
+    for_seeds(2, |rng| {
         let mut factory = Factory::unsigned(33);
         let events: Vec<Event> =
             (0..24).map(|author| parse(&factory.draft(author).at(WALL - 500).build())).collect();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Cause, Direction, End, Settings};
 use zeolite_proto::{Event, Filter};
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds};
 
 use crate::simulator::WALL;
 use crate::store::parse;
@@ -47,7 +47,7 @@ fn restart_downloads_under_one_percent() {
 
 #[test]
 fn restart_finds_late_events_below_the_previous_read_however_many_newer_ones_exist() {
-    run_seeds("restart_finds_late_events_below_the_previous_read", 8, |rng| {
+    for_seeds(8, |rng| {
         let settings = Settings { once: rng.random(), ..Settings::default() };
         let earlier: Vec<Event> = (0..100).map(|at| note(WALL - DAY_S - 60 * at, 0)).collect();
         let late = (1..=rng.random_range(1..30)).map(|at| note(WALL - at, 1));
@@ -163,7 +163,7 @@ fn events_that_came_live_are_not_read_again() {
 #[test]
 fn kills_at_any_moment_lose_nothing_and_repeat_little() {
     let events = history(1000, 7, &[1]);
-    run_seeds("kills_at_any_moment_lose_nothing_and_repeat_little", 12, |rng| {
+    for_seeds(12, |rng| {
         let mut simulator = mirror(once(), Behaviour { results_max: 20, ..paged() }, &events, rng);
         simulator.commit_time = Duration::from_millis(simulator.rng.random_range(1..60));
         simulator.commit_events_max = simulator.rng.random_range(20..100);

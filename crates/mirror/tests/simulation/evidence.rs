@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use zeolite_mirror::{Cause, Direction, End, Mode, Settings};
 use zeolite_proto::Filter;
-use zeolite_testkit::{TestRng, run_seeds};
+use zeolite_testkit::{TestRng, for_seeds, scaled};
 
 use crate::simulator::{Simulator, WALL};
 use crate::support::{HOUR, crowd, history, ids, mirror, note, once};
@@ -426,7 +426,7 @@ fn answers_that_differ_are_named_or_made_up_for() {
 fn last_missing_event_is_not_taken_for_withheld_at_a_relay_that_loses_events() {
     let events = history(60, 10, &[1]);
     let behaviour = Behaviour { loses_events: 3, ..Behaviour::default() };
-    for seed in 0..300 {
+    for seed in 0..scaled(300) {
         let mut rng = TestRng::seed_from_u64(seed);
         let mut simulator = mirror(once(), behaviour.clone(), &events, &mut rng);
         events[..59].iter().for_each(|event| _ = simulator.local.store.publish(event));
@@ -457,7 +457,7 @@ fn relay_that_loses_events_is_noticed_in_short_pieces() {
     let behaviour =
         Behaviour { loses_events: 3, authors_max: 30, ..Behaviour::without_negentropy() };
     let (mut runs, mut false_successes) = (0, 0);
-    run_seeds("relay_that_loses_events_is_noticed_in_short_pieces", 400, |rng| {
+    for_seeds(400, |rng| {
         let settings = Settings { filter: filter.clone(), ..once() };
         let mut simulator = mirror(settings, behaviour.clone(), &events, rng);
         runs += 1;
@@ -521,7 +521,10 @@ fn relay_that_fails_on_what_goes_up_is_no_success() {
 #[test]
 fn lists_are_checked_although_the_relay_fails_at_first() {
     let (events, filter) = crowd(250);
-    for (seconds, base) in (1..40).flat_map(|it| both_kinds().map(|base| (it, base))) {
+    for (seconds, base) in (1..40)
+        .step_by(39_usize.div_ceil(scaled(39) as usize))
+        .flat_map(|it| both_kinds().map(|base| (it, base)))
+    {
         let mut rng = rng();
         let outage = Duration::ZERO..Duration::from_secs(seconds);
         let behaviour = Behaviour { authors_read: 40, outage, ..base };
@@ -540,7 +543,7 @@ fn set_that_an_outage_has_emptied_is_compared_again() {
     let outage = Duration::ZERO..Duration::from_secs(1);
     let behaviour = Behaviour { outage, style: Style::NoticeAndEose, ..Behaviour::default() };
     let settings = Settings { filter: Filter::new().kinds([1]), ..once() };
-    zeolite_testkit::run_seeds("set_that_an_outage_has_emptied_is_compared_again", 60, |rng| {
+    zeolite_testkit::for_seeds(60, |rng| {
         let behaviour = Behaviour { drops: 6, ..behaviour.clone() };
         let mut simulator = mirror(settings.clone(), behaviour, &events, rng);
         events[..200].iter().for_each(|event| _ = simulator.local.store.publish(event));
@@ -553,14 +556,10 @@ fn set_after_one_that_an_outage_has_emptied_is_checked_too() {
     let outage = Duration::ZERO..Duration::from_secs(3);
     let behaviour =
         Behaviour { outage, style: Style::Notice, set_events_max: 100, ..Behaviour::default() };
-    zeolite_testkit::run_seeds(
-        "set_after_one_that_an_outage_has_emptied_is_checked_too",
-        4,
-        |rng| {
-            let mut simulator = mirror(once(), behaviour.clone(), &history(300, 1, &[1]), rng);
-            simulator.make_machine = zeolite_mirror::Machine::visiting;
-            simulator.restart(once(), Duration::ZERO);
-            assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 300));
-        },
-    );
+    zeolite_testkit::for_seeds(4, |rng| {
+        let mut simulator = mirror(once(), behaviour.clone(), &history(300, 1, &[1]), rng);
+        simulator.make_machine = zeolite_mirror::Machine::visiting;
+        simulator.restart(once(), Duration::ZERO);
+        assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 300));
+    });
 }

@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use zeolite_mirror::{Cause, Direction, End, Machine, Phase, Settings};
 use zeolite_proto::{Event, Filter};
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds};
 
 use crate::simulator::{Simulator, WALL};
 use crate::store::{Store, parse};
@@ -32,7 +32,7 @@ fn held(simulator: &Simulator<'_>) -> Vec<Event> {
 
 #[test]
 fn mentions_of_all_kinds_come_from_an_index_that_is_sorted_by_kind() {
-    run_seeds("mentions_of_all_kinds_come_from_an_index_that_is_sorted_by_kind", 2, |rng| {
+    for_seeds(2, |rng| {
         let mut factory = Factory::unsigned(31);
         let me = factory.pubkey(0);
         let mut mention = |at: u64| {
@@ -56,7 +56,7 @@ fn mentions_of_all_kinds_come_from_an_index_that_is_sorted_by_kind() {
 
 #[test]
 fn crowded_second_is_read_where_a_large_limit_gets_a_small_page() {
-    run_seeds("crowded_second_is_read_where_a_large_limit_gets_a_small_page", 4, |rng| {
+    for_seeds(4, |rng| {
         let crowd = (0..rng.random_range(26..50)).map(|at| note(WALL - 5_000, at));
         let others = (0..300).map(|at| note(WALL - 101 - 20 * at, 0));
         let events: Vec<_> = crowd.chain(others).collect();
@@ -68,7 +68,7 @@ fn crowded_second_is_read_where_a_large_limit_gets_a_small_page() {
 
 #[test]
 fn events_that_come_once_for_each_mentioned_person_fill_a_page() {
-    run_seeds("events_that_come_once_for_each_mentioned_person_fill_a_page", 10, |rng| {
+    for_seeds(10, |rng| {
         let mut factory = Factory::unsigned(32);
         let people: Vec<String> =
             (0..rng.random_range(2..9)).map(|at| factory.pubkey(at)).collect();
@@ -92,7 +92,7 @@ fn events_that_come_once_for_each_mentioned_person_fill_a_page() {
 
 #[test]
 fn one_persons_notes_cost_few_filters() {
-    run_seeds("one_persons_notes_cost_few_filters", 10, |rng| {
+    for_seeds(10, |rng| {
         let step = *[1, 60, 86_400].choose(rng).expect("three");
         let events: Vec<Event> = (0..20).map(|at| note(WALL - 100 - at * step, 5)).collect();
         let settings = Settings { filter: Filter::new().authors([events[0].pubkey()]), ..once() };
@@ -104,7 +104,7 @@ fn one_persons_notes_cost_few_filters() {
 
 #[test]
 fn notes_below_a_mass_deletion_are_found_at_a_relay_that_hides_them_after_the_limit() {
-    run_seeds("notes_below_a_mass_deletion_are_found", 4, |rng| {
+    for_seeds(4, |rng| {
         let depth = rng.random_range(3_000..10_000_000);
         let old = note(WALL - 2 * depth - 200, 1);
         let hidden: Vec<Event> = (0..120).map(|at| note(WALL - depth + at, 2)).collect();
@@ -124,7 +124,7 @@ fn notes_below_a_mass_deletion_are_found_at_a_relay_that_hides_them_after_the_li
 
 #[test]
 fn relay_that_counts_filters_is_read_to_the_end_and_followed() {
-    run_seeds("relay_that_counts_filters_is_read_to_the_end_and_followed", 3, |rng| {
+    for_seeds(3, |rng| {
         for (events, filter) in [(history(300, 600, &[1]), Filter::new()), crowd(450)] {
             let settings = Settings { filter, once: rng.random(), ..Settings::default() };
             let mut simulator =
@@ -143,7 +143,7 @@ fn relay_that_counts_filters_is_read_to_the_end_and_followed() {
 
 #[test]
 fn upload_to_a_relay_that_caps_its_sets_sends_each_event_once() {
-    run_seeds("upload_to_a_relay_that_caps_its_sets_sends_each_event_once", 2, |rng| {
+    for_seeds(2, |rng| {
         let mut simulator = upload(Profile::Pyramid.behaviour(), &history(1_501, 60, &[1]), rng);
         assert_eq!((simulator.end(), held(&simulator).len()), (End::Converged, 1_501));
         assert_eq!(simulator.counts().sent, 1_501);
@@ -152,7 +152,7 @@ fn upload_to_a_relay_that_caps_its_sets_sends_each_event_once() {
 
 #[test]
 fn upload_neither_counts_nor_sends_what_a_capped_set_leaves_out() {
-    run_seeds("upload_neither_counts_nor_sends_what_a_capped_set_leaves_out", 2, |rng| {
+    for_seeds(2, |rng| {
         let events = history(1_501, 60, &[1]);
         let lacking = rng.random_range(0..20);
         let mut simulator = upload(Profile::Pyramid.behaviour(), &events, rng);
@@ -165,7 +165,7 @@ fn upload_neither_counts_nor_sends_what_a_capped_set_leaves_out() {
 
 #[test]
 fn interrupted_comparison_with_a_capped_set_counts_nothing_as_missing() {
-    run_seeds("interrupted_comparison_with_a_capped_set_counts_nothing_as_missing", 4, |rng| {
+    for_seeds(4, |rng| {
         let events = history(1_501, 60, &[1]);
         let mut simulator = upload(Profile::Pyramid.behaviour(), &events, rng);
         events.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
@@ -183,7 +183,7 @@ fn interrupted_comparison_with_a_capped_set_counts_nothing_as_missing() {
 
 #[test]
 fn relay_with_a_capped_set_that_rejects_ids_gets_each_event_once() {
-    run_seeds("relay_with_a_capped_set_that_rejects_ids_gets_each_event_once", 2, |rng| {
+    for_seeds(2, |rng| {
         let events = history(1_501, 60, &[1]);
         let behaviour =
             Behaviour { set_events_max: 500, refuses_ids: true, ..Behaviour::default() };
@@ -196,7 +196,7 @@ fn relay_with_a_capped_set_that_rejects_ids_gets_each_event_once() {
 
 #[test]
 fn events_that_need_a_login_cost_no_others() {
-    run_seeds("events_that_need_a_login_cost_no_others", 10, |rng| {
+    for_seeds(10, |rng| {
         let events = history(90, 60, &[1]);
         let start = *[0, 40, 80].choose(rng).expect("three");
         let needs_login = ids(&events[start..start + 10]);
@@ -216,7 +216,7 @@ fn events_that_need_a_login_cost_no_others() {
 
 #[test]
 fn relay_that_was_rolled_back_gets_the_lost_events_again() {
-    run_seeds("relay_that_was_rolled_back_gets_the_lost_events_again", 10, |rng| {
+    for_seeds(10, |rng| {
         let events = history(70, 60, &[1]);
         // The latest uploads need not be the newest events.
         let start = *[0, 30].choose(rng).expect("two");
@@ -239,7 +239,7 @@ fn relay_that_was_rolled_back_gets_the_lost_events_again() {
 
 #[test]
 fn wait_that_a_relay_names_is_honoured_within_a_bound() {
-    run_seeds("wait_that_a_relay_names_is_honoured_within_a_bound", 2, |rng| {
+    for_seeds(2, |rng| {
         let events = history(20, 60, &[1]);
         for dir in [Direction::Down, Direction::Up] {
             for (wait, second_try) in [(MINUTE / 3, None), (HOUR * 999, Some(5))] {
@@ -265,7 +265,7 @@ fn wait_that_a_relay_names_is_honoured_within_a_bound() {
 
 #[test]
 fn time_left_is_not_told_until_it_can_be_measured() {
-    run_seeds("time_left_is_not_told_until_it_can_be_measured", 2, |rng| {
+    for_seeds(2, |rng| {
         let haven = Behaviour { event_rate: Some(EventRate::HAVEN), ..Profile::Haven.behaviour() };
         let mut simulator = upload(haven, &history(400, 60, &[1]), rng);
         let took = HOUR * 30;

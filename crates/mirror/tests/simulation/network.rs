@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use zeolite_mirror::{Direction, Mode, Phase, Settings};
 use zeolite_proto::{Event, EventId, Filter, Outcome};
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds};
 
 use crate::local_side::is_protected;
 use crate::simulator::{Simulator, WALL};
@@ -135,7 +135,7 @@ fn shared(store: &Store) -> BTreeSet<EventId> {
 /// and lost connections, in any order at any node.
 #[test]
 fn stores_that_mirror_each_other_become_equal() {
-    run_seeds("stores_that_mirror_each_other_become_equal", 40, |rng| {
+    for_seeds(40, |rng| {
         let nodes = rng.random_range(2..5);
         let mut ends = Vec::new();
         for here in 1..nodes {

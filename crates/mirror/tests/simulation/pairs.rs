@@ -6,7 +6,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Direction, End, Mode, Phase, Settings, Side};
 use zeolite_proto::{Event, Filter};
-use zeolite_testkit::{Factory, TestRng, Universe, run_seeds};
+use zeolite_testkit::{Factory, TestRng, Universe, for_seeds};
 
 use crate::refusals::notes;
 use crate::simulator::Simulator;
@@ -98,7 +98,7 @@ fn events_that_a_login_shows_at_either_relay_are_moved() {
 #[test]
 fn two_relays_are_equal_once_nothing_fails() {
     const STORM: Duration = Duration::from_secs(300);
-    run_seeds("two_relays_are_equal_once_nothing_fails", 15, |rng| {
+    for_seeds(15, |rng| {
         let mut universe = Universe::new(Factory::unsigned(rng.random_range(0..1000)));
         let settings = Settings {
             dir: *[Direction::Down, Direction::Both].choose(rng).expect("two"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use zeolite_mirror::{Cause, Direction, End, Input, Machine, Mode, Phase, Settings, Side};
 use zeolite_proto::{Event, Filter, FromRelay, PubKey};
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds};
 
 use crate::simulator::{Simulator, WALL};
 use crate::store::parse;
@@ -268,7 +268,7 @@ fn notice_about_a_long_list_is_not_taken_for_a_refusal_of_other_requests() {
         Filter::new().tag('P', [stranger.to_string()]),
         many_kinds.authors([events[0].pubkey()]),
     ];
-    run_seeds("notice_about_a_long_list", 20, |rng| {
+    for_seeds(20, |rng| {
         let settings = Settings { filters: filters.clone(), ..once() };
         let mut simulator = mirror(settings, Profile::NostrRelayCore.behaviour(), &events, rng);
         assert_eq!(simulator.end(), End::Converged);

@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Settings, UpstreamState};
 use zeolite_proto::Event;
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds};
 
 use crate::simulator::{Simulator, WALL};
 use crate::store::{Store, parse};
@@ -162,7 +162,7 @@ impl World {
 
 #[test]
 fn refusal_of_some_kinds_costs_no_other_event() {
-    run_seeds("refusal_of_some_kinds_costs_no_other_event", 100, |rng| {
+    for_seeds(100, |rng| {
         let events = draw_events(rng);
         let settings = draw_settings(&events, rng);
         let refusal = draw_refusal(rng);
@@ -202,7 +202,7 @@ fn refusal_of_some_kinds_costs_no_other_event() {
 /// As a source, that relay must serve requests for ids alone.
 #[test]
 fn refusal_of_some_kinds_by_the_second_relay_costs_no_other_event() {
-    run_seeds("refusal_of_some_kinds_by_the_second_relay_costs_no_other_event", 24, |rng| {
+    for_seeds(24, |rng| {
         let events = draw_events(rng);
         let settings =
             Settings { mode: Mode::Auto, live_only: false, ..draw_settings(&events, rng) };
@@ -235,7 +235,7 @@ fn refusal_of_some_kinds_by_the_second_relay_costs_no_other_event() {
 
 #[test]
 fn pieces_of_rare_kinds_do_not_shrink_the_sample_that_checks_a_set() {
-    run_seeds("pieces_of_rare_kinds_do_not_shrink_the_sample_that_checks_a_set", 2, |rng| {
+    for_seeds(2, |rng| {
         let events = history(20, 10, &[1]);
         let unlisted = ids(&events[10..11]);
         let behaviour = Behaviour { refuses_empty_filter: true, unlisted, ..Behaviour::default() };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::SeedableRng;
 use zeolite_mirror::{End, Machine, Settings};
 use zeolite_proto::{Event, Filter};
-use zeolite_testkit::TestRng;
+use zeolite_testkit::{TestRng, scaled};
 
 use crate::simulator::Simulator;
 use crate::support::{crowd, history, ids, mirror, once};
@@ -108,7 +108,7 @@ fn unlisted_events_are_noticed_at_a_relay_that_loses_events() {
     let events = history(150, 10, &[1]);
     let unlisted = ids(&events[..100]);
     let behaviour = Behaviour { loses_events: 3, unlisted, ..Behaviour::default() };
-    for seed in 0..30 {
+    for seed in 0..scaled(30) {
         let mut rng = TestRng::seed_from_u64(seed);
         let mut simulator = visit(once(), behaviour.clone(), &events, &mut rng);
         assert!(!simulator.end().is_success(), "{seed}: {} of 150 events", simulator.stored());

@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use zeolite_mirror::{Cause, Direction, End, Settings};
 use zeolite_proto::{Event, Filter};
-use zeolite_testkit::{TestRng, run_seeds};
+use zeolite_testkit::{TestRng, for_seeds};
 
 use crate::simulator::Simulator;
 use crate::store::Store;
@@ -37,7 +37,7 @@ fn held(store: &Store) -> Vec<Event> {
 
 #[test]
 fn rate_limit_is_used_up_and_the_time_left_is_told() {
-    run_seeds("rate_limit_is_used_up_and_the_time_left_is_told", 4, |rng| {
+    for_seeds(4, |rng| {
         let by_second = EventRate::Bucket { burst: 5, refill: 5, period: MINUTE / 60 };
         for (rate, count, least) in [
             (EventRate::NOSTREAM, 101, 8 * MINUTE),
@@ -61,7 +61,7 @@ fn rate_limit_is_used_up_and_the_time_left_is_told() {
 
 #[test]
 fn time_left_includes_a_long_pause_after_quick_ones() {
-    run_seeds("time_left_includes_a_long_pause_after_quick_ones", 2, |rng| {
+    for_seeds(2, |rng| {
         let rate = |refill| EventRate::Bucket { burst: 5, refill, period: MINUTE / 60 };
         let mut simulator = upload(limited(rate(5)), &history(100, 10, &[1]), rng);
         simulator.run(MINUTE / 12);
@@ -73,7 +73,7 @@ fn time_left_includes_a_long_pause_after_quick_ones() {
 
 #[test]
 fn rate_limit_that_never_refills_is_a_failure_in_the_words_of_the_relay() {
-    run_seeds("rate_limit_that_never_refills_is_a_failure_in_the_words_of_the_relay", 4, |rng| {
+    for_seeds(4, |rng| {
         let rate = EventRate::Bucket { burst: 5, refill: 0, period: HOUR };
         let mut simulator = upload(limited(rate), &history(20, 10, &[1]), rng);
         assert!(!simulator.end().is_success() && simulator.now() < 2 * HOUR);
@@ -83,7 +83,7 @@ fn rate_limit_that_never_refills_is_a_failure_in_the_words_of_the_relay() {
 
 #[test]
 fn events_that_are_removed_during_a_long_pause_are_not_sent() {
-    run_seeds("events_that_are_removed_during_a_long_pause_are_not_sent", 4, |rng| {
+    for_seeds(4, |rng| {
         let mut simulator = upload(limited(EventRate::KHATRU), &history(20, 10, &[1]), rng);
         simulator.run(MINUTE);
         simulator.local.store = Store::new();
@@ -93,7 +93,7 @@ fn events_that_are_removed_during_a_long_pause_are_not_sent() {
 
 #[test]
 fn refusal_without_an_id_costs_only_its_event() {
-    run_seeds("refusal_without_an_id_costs_only_its_event", 10, |rng| {
+    for_seeds(10, |rng| {
         // 60 are young enough.
         let events = history(100, 10, &[1]);
         let refused = ids(events.iter().filter(|_| rng.random_ratio(1, 8)));
@@ -116,7 +116,7 @@ fn refusal_without_an_id_costs_only_its_event() {
 
 #[test]
 fn second_relay_and_live_upload_get_all_that_the_relay_takes() {
-    run_seeds("second_relay_and_live_upload_get_all_that_the_relay_takes", 6, |rng| {
+    for_seeds(6, |rng| {
         let events = history(40, 10, &[1]);
         let behaviour = Behaviour {
             refuses_without_id: rng.random(),
@@ -140,7 +140,7 @@ fn second_relay_and_live_upload_get_all_that_the_relay_takes() {
 
 #[test]
 fn refused_login_that_costs_an_upload_nothing_is_no_failure() {
-    run_seeds("refused_login_that_costs_an_upload_nothing_is_no_failure", 2, |rng| {
+    for_seeds(2, |rng| {
         for profile in [Profile::Strfry, Profile::Nostream] {
             let settings =
                 Settings { dir: Direction::Up, auth_key_file: Some("key".into()), ..once() };

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::Message;
 use zeolite_db::{Db, Durability, Error, Options, SyncHandle};
 use zeolite_proto::{Event, Filter, PubKey};
-use zeolite_testkit::{Factory, PATIENCE, TestRng, eventually, now, run_seeds};
+use zeolite_testkit::{Factory, PATIENCE, TestRng, eventually, for_seeds, now, temp_dir};
 
 use crate::store::parse;
 use crate::upstream::{Profile, Reaction, Upstream};
@@ -118,7 +118,7 @@ async fn serve(socket: TcpStream, state: Arc<Mutex<State>>) {
 }
 
 fn open(options: Options) -> (tempfile::TempDir, Db) {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = temp_dir();
     let db = Db::open_with(&dir, options.durability(Durability::Fast)).expect("a database");
     (dir, db)
 }
@@ -265,7 +265,7 @@ fn draw_behaviour(rng: &mut TestRng) -> Behaviour {
 
 #[test]
 fn synced_feed_shows_the_rows_of_the_relay() {
-    run_seeds("synced_feed_shows_the_rows_of_the_relay", 6, |rng| {
+    for_seeds(6, |rng| {
         let age_max = *[100, 10_000_000].choose(rng).expect("two");
         let mut events = Vec::new();
         for author in 0..3 {

@@ -12,7 +12,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use zeolite_mirror::{Cause, Direction, Machine, Mode, Settings};
 use zeolite_proto::{Event, Filter, Timestamp};
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds_including};
 
 use crate::simulator::{Simulator, WALL};
 use crate::store::parse;
@@ -23,6 +23,10 @@ use crate::upstream_behaviour::{Behaviour, Negentropy, Oversize, Style};
 pub(crate) const REFUSALS_PER_SECOND_MAX: usize = 20;
 
 pub(crate) const KINDS: [u16; 14] = [1, 1, 1, 4, 6, 7, 16, 20, 42, 1059, 1111, 1984, 9735, 9802];
+
+/// The seeds that have ever failed in a world of this module.
+const REGRESSIONS: [u64; 7] =
+    [355, 810_318_007, 1_402_516_035, 2_764_399_555, 3_122_050_406, 3_705_599_398, 4_167_600_756];
 
 /// How many of the newest events the checks look at, at least.
 const MIRROR_SET_SAMPLE: usize = 24;
@@ -249,7 +253,7 @@ fn missing(simulator: &Simulator<'_>, settings: &Settings) -> (usize, usize) {
 #[test]
 fn no_run_claims_success_while_events_are_missing() {
     let [runs, successes, excused] = [(); 3].map(|()| Cell::new(0));
-    run_seeds("no_run_claims_success_while_events_are_missing", 300, |rng| {
+    for_seeds_including(&REGRESSIONS, 300, |rng| {
         let events = draw_events(rng);
         let behaviour = draw_behaviour(&events, rng);
         let settings = Settings {
@@ -307,7 +311,7 @@ fn no_run_claims_success_while_events_are_missing() {
 #[test]
 fn no_visit_of_a_collector_claims_success_while_events_are_missing() {
     let [visits, successes] = [(); 2].map(|()| Cell::new(0));
-    run_seeds("no_visit_of_a_collector_claims_success_while_events_are_missing", 150, |rng| {
+    for_seeds_including(&REGRESSIONS, 150, |rng| {
         let events = draw_events(rng);
         let behaviour = draw_behaviour(&events, rng);
         let settings = Settings {

@@ -101,7 +101,7 @@ mod tests {
     use rand::RngExt;
     use rand::seq::SliceRandom;
     use serde_json::{Value, json};
-    use zeolite_testkit::{TestRng, run_seeds};
+    use zeolite_testkit::{TestRng, for_seeds};
 
     use super::*;
     use crate::management::manage;
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn nodes_agree_on_roles_whatever_their_clocks_and_the_order_of_merges() {
-        run_seeds("nodes_agree_on_roles", 200, |rng| {
+        for_seeds(200, |rng| {
             let mut nodes = vec![Moderation::default(); 3];
             for node in &mut nodes {
                 (0..5).for_each(|_| _ = manage(node, &random_request(rng)));
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn node_has_the_roles_of_a_lone_relay_even_if_its_clock_goes_back() {
-        run_seeds("node_has_the_roles", 200, |rng| {
+        for_seeds(200, |rng| {
             let mut lone = Moderation::default();
             (0..5).for_each(|_| _ = manage(&mut lone, &random_request(rng)));
             let mut node = lone.clone();

@@ -50,7 +50,8 @@ fn id(number: usize) -> String {
 /// Each way to carry at least 100 kB of text: its name, the content and the tags.
 fn bulk(author: usize) -> Vec<(&'static str, String, Vec<Value>)> {
     let (long, short) = ("buy now ".repeat(15_000), "buy-now-".repeat(6));
-    let address = |kind: u16, d: &str| json!(["a", format!("{kind}:{}:{d}", key(author))]);
+    let author = key(author);
+    let address = |kind: u16, d: &str| json!(["a", format!("{kind}:{author}:{d}")]);
     let in_tags = [
         ("one tag", vec![json!(["alt", long])]),
         ("name of a tag", vec![json!([long])]),

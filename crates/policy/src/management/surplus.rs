@@ -102,7 +102,7 @@ mod tests {
     use rand::RngExt;
     use serde_json::json;
     use zeolite_proto::PubKey;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
     use crate::management::methods;
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn each_key_gets_a_request_unless_one_is_mistyped() {
-        run_seeds("each_key_gets_a_request_unless_one_is_mistyped", 100, |rng| {
+        for_seeds(100, |rng| {
             let keys: Vec<_> = (0..rng.random_range(1..6)).map(|_| PubKey(rng.random())).collect();
             let spell = |key: &PubKey| if rng.random() { key.to_npub() } else { key.to_string() };
             let mut typed: Vec<_> = keys.iter().map(spell).collect();

@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 use zeolite_proto::{Event, EventParser};
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds};
 
 use super::*;
 
@@ -135,7 +135,7 @@ fn the_planner_agrees_with_the_oracle() {
     let all_kinds = [0, 1, 3, 5, 7, 62, 1059, 10_002, 30_023];
     let mut factory = Factory::unsigned(1);
     let authors = [0, 1, 2].map(|number| factory.pubkey(number).parse().expect("a key"));
-    run_seeds("the_planner_agrees_with_the_oracle", 150, |rng| {
+    for_seeds(150, |rng| {
         let rules: Vec<_> = (0..rng.random_range(0..4)).map(|_| rule(rng, &authors)).collect();
         let plain: Vec<_> = (0..60)
             .map(|_| PlainEvent {

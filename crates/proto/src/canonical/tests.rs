@@ -1,6 +1,6 @@
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use zeolite_testkit::{Factory, run_seeds};
+use zeolite_testkit::{Factory, for_seeds};
 
 use super::*;
 use crate::id_check::id_matches;
@@ -36,7 +36,7 @@ fn all_writers_give_the_text_of_serde_json() {
     if !crate::CpuFeature::Avx2.is_enabled() {
         zeolite_testkit::skip_for_processor("AVX2, so only the portable writer is tested");
     }
-    run_seeds("all_writers_give_the_text_of_serde_json", 20, |rng| {
+    for_seeds(20, |rng| {
         let (mut factory, mut parser) = (Factory::unsigned(1), EventParser::new());
         for _ in 0..100 {
             let tags: Vec<Vec<_>> = (0..rng.random_range(0..5))

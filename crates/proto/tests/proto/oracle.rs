@@ -3,12 +3,12 @@
 use rand::RngExt;
 use serde_json::Value;
 use zeolite_proto::{EventParser, Filter};
-use zeolite_testkit::{Factory, TestRng, Universe, canonical_id, oracle_matches, run_seeds};
+use zeolite_testkit::{Factory, TestRng, Universe, canonical_id, for_seeds, oracle_matches};
 
 /// NIP-01: matching and order.
 #[test]
 fn matches_agree_with_the_oracle() {
-    run_seeds("matches_agree_with_the_oracle", 200, |rng| {
+    for_seeds(200, |rng| {
         let mut universe = Universe::new(Factory::unsigned(rng.random()));
         let events: Vec<_> = (0..30).map(|_| universe.event(rng)).collect();
         let mut parser = EventParser::new();
@@ -32,7 +32,7 @@ fn matches_agree_with_the_oracle() {
 /// spelling.
 #[test]
 fn what_is_served_is_what_came() {
-    run_seeds("what_is_served_is_what_came", 500, |rng| {
+    for_seeds(500, |rng| {
         let mut factory = Factory::unsigned(1);
         let mut draft = factory.draft(0).kind(rng.random()).at(rng.random_range(0..1 << 40));
         for _ in 0..rng.random_range(0..4) {

@@ -34,7 +34,7 @@ pub(super) fn code_in(link: &str) -> Option<String> {
 mod tests {
     use rand::RngExt;
     use rand::seq::IndexedRandom;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn any_code_comes_back_from_its_link() {
         let parts = ["a", " ", "+", "%41", "&c=", "#invite=", "?", "é", "'", ">", "/"];
-        run_seeds("any_code_comes_back_from_its_link", 200, |rng| {
+        for_seeds(200, |rng| {
             let length = rng.random_range(1..12);
             let code: String = (0..length).map(|_| *parts.choose(rng).expect("a part")).collect();
             assert_eq!(code_in(&link("wss://a.example/club", &code)), Some(code));

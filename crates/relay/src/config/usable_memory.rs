@@ -63,13 +63,13 @@ mod tests {
     use std::path::PathBuf;
 
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
     #[test]
     fn lowest_limit_of_the_machine_and_all_visible_groups_counts() {
-        run_seeds("cgroups", 200, |rng| {
+        for_seeds(200, |rng| {
             let (line, system, file, unlimited) = [
                 ("0:", "cgroup2 cgroup2 rw", "memory.max", "max"),
                 ("0:", "cgroup2 cgroup2 rw", "memory.high", "max"),

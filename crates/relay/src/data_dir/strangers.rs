@@ -146,7 +146,7 @@ fn parse(line: &str) -> Option<Entry> {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -168,7 +168,7 @@ mod tests {
     fn damage_loses_only_the_lines_that_it_hits() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
-        run_seeds("strangers_file", 30, |rng| {
+        for_seeds(30, |rng| {
             let mut random =
                 || Entry { id: EventId(rng.random()), group: SenderGroup(rng.random()) };
             let entries: Vec<_> = (0..20).map(|_| random()).collect();

@@ -129,7 +129,7 @@ pub(crate) fn from_line(line: &str) -> Option<Tombstone> {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
     use crate::data_dir::line_log::{LogPosition, PAGE_BYTES};
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn log_that_is_torn_anywhere_has_each_tombstone_once_after_they_are_added_again() {
-        run_seeds("log_that_is_torn_anywhere", 4, |rng| {
+        for_seeds(4, |rng| {
             let dir = tempfile::tempdir().unwrap();
             let tombstones: Vec<_> = (0..1_000).map(|_| random(rng)).collect();
             let log = TombstoneLog::open(dir.path()).unwrap();

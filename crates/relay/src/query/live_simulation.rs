@@ -12,7 +12,7 @@ mod replays;
 mod request;
 mod simulation;
 
-use zeolite_testkit::run_seeds;
+use zeolite_testkit::for_seeds;
 
 use simulation::{Coverage, Simulation};
 
@@ -28,7 +28,7 @@ const STEPS: usize = 400;
 fn every_subscription_gets_every_event_once() {
     let mut runs = 0;
     let mut coverage = Coverage::default();
-    run_seeds("every_subscription_gets_every_event_once", SEEDS, |rng| {
+    for_seeds(SEEDS, |rng| {
         let mut simulation = Simulation::new(rng);
         for _ in 0..STEPS {
             simulation.step();

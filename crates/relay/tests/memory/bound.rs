@@ -3,7 +3,7 @@
 use rand::RngExt;
 use serde_json::{Value, json};
 use zeolite_relay::config::Config;
-use zeolite_testkit::{RelayEndpoint, WsClient, eventually, run_seeds};
+use zeolite_testkit::{RelayEndpoint, WsClient, eventually, for_seeds, temp_dir};
 
 use crate::heap::{TURN, peak_during};
 use crate::requests::{filled_store, filters};
@@ -15,7 +15,7 @@ const SHED: &str = "zeolite_clients_shed_total";
 /// `test` also gets the authors of the stored events.
 fn with_relay(test: impl FnOnce(&RelayEndpoint, &[String])) {
     let _turn = TURN.lock();
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir();
     let (_, authors) = filled_store(dir.path());
     let mut config = Config { db: dir.path().into(), ..Config::default() };
     config.listen.set_port(0);
@@ -71,7 +71,7 @@ fn heavy_requests_that_come_at_once_are_all_answered_within_the_bound() {
 #[test]
 fn random_requests_are_answered_within_the_bound() {
     with_relay(|relay, authors| {
-        run_seeds("random_requests_are_answered_within_the_bound", 4, |rng| {
+        for_seeds(4, |rng| {
             let mut messages = Vec::new();
             for number in 0..100 {
                 let mut filters = filters(rng, authors);

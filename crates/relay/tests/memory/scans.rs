@@ -6,7 +6,7 @@ use std::time::Duration;
 use rand::RngExt;
 use zeolite_proto::{Filter, Viewer};
 use zeolite_store::{BuildState, Count, ReconcileSet, Scan, ScanState, SetOptions, SliceBudget};
-use zeolite_testkit::run_seeds;
+use zeolite_testkit::{for_seeds, temp_dir};
 
 use crate::heap::{TURN, held_by};
 use crate::requests::{EVENTS, NOW, filled_store, filters};
@@ -22,10 +22,10 @@ fn assert_close(counted: usize, held: usize) {
 #[test]
 fn paused_scans_count_what_they_hold() {
     let _turn = TURN.lock();
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (store, authors) = filled_store(dir.path());
     let viewer = Arc::new(Viewer::of_everything());
-    run_seeds("paused_scans_count_what_they_hold", 100, |rng| {
+    for_seeds(100, |rng| {
         let filters = filters(rng, &authors).into_iter();
         let filters: Vec<_> =
             filters.map(|json| Filter::from_json(&json.to_string()).unwrap()).collect();

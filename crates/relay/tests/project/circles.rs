@@ -231,7 +231,7 @@ fn every_form_of_a_use_closes_a_circle_but_tests_and_comments_do_not() {
         ("#[cfg(test)] mod tests { use crate::A; }", false),
         ("/// [`crate::A`]\nconst TEXT: &str = \"crate::A\";", false),
     ] {
-        let src = tempfile::tempdir().unwrap();
+        let src = zeolite_testkit::temp_dir();
         fs::create_dir(src.path().join("b")).unwrap();
         for (file, text) in [
             ("lib.rs", "mod a; mod b; mod other {} pub use a::{A, Other as Renamed};"),

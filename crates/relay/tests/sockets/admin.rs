@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, WsClient, eventually, ids_of, now};
+use zeolite_testkit::{Factory, WsClient, eventually, ids_of, now, temp_dir};
 
 use crate::support::{TIME, TestRelay, pubkey, relay, relay_in};
 
@@ -108,7 +108,7 @@ fn check_blocked(client: &mut WsClient, event: &Value) {
 
 #[test]
 fn bans_act_at_once_and_after_a_restart_until_they_are_lifted() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), configure);
     let (mut client, mut factory) = (relay.client(), Factory::new(1));
     let note = factory.note(0, TIME, "bad");
@@ -136,7 +136,7 @@ fn bans_act_at_once_and_after_a_restart_until_they_are_lifted() {
 
 #[test]
 fn unbanevent_and_unallowevent_clear_only_their_own_list_and_survive_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), configure);
     let mut factory = Factory::new(1);
     let [banned, unbanned, allowed, unallowed] =

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 use zeolite_relay::config::Config;
 use zeolite_store::{ArchiveWalk, SliceBudget, Store};
-use zeolite_testkit::Factory;
+use zeolite_testkit::{Factory, temp_dir};
 
 use crate::admin::{self, command};
 use crate::support::{TIME, TestRelay, check_refused, count, relay_in};
@@ -38,7 +38,7 @@ fn await_archived(relay: &TestRelay, count: u64) {
 /// one archived event is banned.
 #[test]
 fn archived_events_are_hidden_and_removed_with_their_authors() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), configure);
     let (mut client, mut factory) = (relay.client(), Factory::new(1));
     let mut gone = Vec::new();
@@ -91,7 +91,7 @@ fn archived_events_are_hidden_and_removed_with_their_authors() {
 /// As after a crash between a ban and the removal.
 #[test]
 fn start_removes_what_is_banned() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let archive = |config: &mut Config| config.store.archive = true;
     let relay = relay_in(dir.path(), archive);
     let (mut client, mut factory) = (relay.client(), Factory::new(1));

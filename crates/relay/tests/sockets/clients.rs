@@ -13,7 +13,7 @@ use tokio_tungstenite::tungstenite;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderName;
 use zeolite_relay::config::{ClientsConfig, Config};
-use zeolite_testkit::{Factory, PATIENCE, WsClient, eventually};
+use zeolite_testkit::{Factory, PATIENCE, WsClient, eventually, skips_without_loopback_range};
 
 use crate::support::{TIME, TestRelay, relay};
 
@@ -79,6 +79,9 @@ fn publish(client: &mut WsClient, factory: &mut Factory, notes: u64) -> u64 {
 
 #[test]
 fn connections_of_an_address_share_its_budget_for_events() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(clients(|clients| {
         clients.events_per_s = Some(1);
         clients.events_burst = 10;
@@ -103,6 +106,9 @@ fn connections_of_an_address_share_its_budget_for_events() {
 /// An event beyond the budget is refused before it is parsed, under the id that it claims.
 #[test]
 fn malformed_events_cost_as_much_as_others() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(clients(|clients| {
         clients.events_per_s = Some(1);
         clients.events_burst = 5;
@@ -124,6 +130,9 @@ fn malformed_events_cost_as_much_as_others() {
 
 #[test]
 fn queries_cost_by_their_class() {
+    if skips_without_loopback_range() {
+        return;
+    }
     const BURST: u64 = 40;
     let relay = relay(clients(|clients| {
         clients.queries_per_s = Some(1);
@@ -163,6 +172,9 @@ fn queries_cost_by_their_class() {
 
 #[test]
 fn refused_client_is_not_read_for_a_while() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(clients(|clients| {
         clients.queries_per_s = Some(1);
         clients.queries_burst = 1;
@@ -182,6 +194,9 @@ fn refused_client_is_not_read_for_a_while() {
 
 #[test]
 fn bytes_are_read_at_their_rate() {
+    if skips_without_loopback_range() {
+        return;
+    }
     const PER_S: u64 = 400_000;
     let relay = relay(clients(|clients| {
         clients.bytes_per_s = Some(PER_S);
@@ -205,6 +220,9 @@ fn bytes_are_read_at_their_rate() {
 
 #[test]
 fn connections_of_an_address_are_capped() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(clients(|clients| clients.connections_max = Some(2)));
     let first = relay.client_at("127.0.0.2").unwrap();
     let _second = relay.client_at("127.0.0.2").unwrap();
@@ -222,6 +240,9 @@ fn connections_of_an_address_are_capped() {
 /// By the address that the proxy names, in the header that is configured.
 #[test]
 fn clients_behind_a_proxy_are_capped_one_by_one() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(clients(|clients| {
         clients.trusted_proxies = vec!["127.0.0.9".parse().unwrap()];
         clients.address_header = "x-real-ip".parse().unwrap();
@@ -255,6 +276,9 @@ fn series(relay: &TestRelay) -> BTreeSet<String> {
 /// Clients with many addresses, subscriptions, kinds and verbs, within their budgets and beyond.
 #[test]
 fn no_client_creates_a_series() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(clients(|clients| {
         clients.events_per_s = Some(1);
         clients.events_burst = 1;

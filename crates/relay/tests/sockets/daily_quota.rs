@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, WsClient, eventually};
+use zeolite_testkit::{Factory, WsClient, eventually, temp_dir};
 
 use crate::support::{TIME, TestRelay, check_refused, pubkey, relay, relay_in};
 
@@ -39,7 +39,7 @@ fn use_up(client: &mut WsClient) {
 
 #[test]
 fn address_gets_no_new_quota_by_a_connection_or_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let note = large(4, 1, 0);
     let relay = relay_in(dir.path(), public);
     use_up(&mut client_at(&relay, "192.0.2.1"));
@@ -52,7 +52,7 @@ fn address_gets_no_new_quota_by_a_connection_or_a_restart() {
 
 #[test]
 fn heavy_use_is_saved_without_a_stop() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), public);
     use_up(&mut client_at(&relay, "192.0.2.1"));
     let path = dir.path().join("store/addresses.json");

@@ -387,7 +387,11 @@ fn listed_nips_are_those_that_work() {
         }),
     ];
     for (name, configure) in configurations {
-        let relay = relay(configure);
+        let relay = relay(|config| {
+            // The probes of private kinds never authenticate.
+            config.auth.hold_ms_max = 0;
+            configure(config);
+        });
         let document = relay.document();
         let listed: Vec<_> = document["supported_nips"].as_array().unwrap().clone();
         let done = FEATURES.iter().filter(|(_, is_done)| is_done(&relay));

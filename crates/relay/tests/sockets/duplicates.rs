@@ -4,7 +4,7 @@
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, Universe, WsClient, id_of, now, run_seeds};
+use zeolite_testkit::{Factory, Universe, WsClient, for_seeds, id_of, now};
 
 use crate::support::{TIME, TestRelay, relay};
 
@@ -82,7 +82,7 @@ fn first_and_repeating_clients_get_the_same_answers() {
 /// A third element sends a message to the general parser, which always hashes.
 #[test]
 fn random_repetitions_are_answered_as_by_the_general_parser() {
-    run_seeds("random_repetitions_are_answered_as_by_the_general_parser", 3, |rng| {
+    for_seeds(3, |rng| {
         let relays = [(), ()].map(|()| relay(|config| config.limits.ephemeral_age_s_max = None));
         let mut fast = repeater(&relays[0]);
         let mut plain = relays[1].client();

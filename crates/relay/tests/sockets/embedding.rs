@@ -8,14 +8,13 @@ use std::sync::{Arc, mpsc};
 
 use rustix::process::{Signal, getpid, kill_process};
 use serde_json::{Value, json};
-use tempfile::tempdir;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::{LocalSet, spawn_blocking, yield_now};
 use zeolite_relay::config::{self, Config};
 use zeolite_relay::server::{Core, Role};
 use zeolite_relay::service::control::RunningRelay;
 use zeolite_relay::{Monitor, service, start, start_async};
-use zeolite_testkit::{Factory, PATIENCE, RelayEndpoint, WsClient, eventually};
+use zeolite_testkit::{Factory, PATIENCE, RelayEndpoint, WsClient, eventually, temp_dir};
 
 use crate::support::TIME;
 
@@ -62,7 +61,7 @@ fn in_every_host(test: fn()) {
 #[test]
 fn relay_starts_serves_stops_and_is_dropped_in_every_host() {
     in_every_host(|| {
-        let dir = tempdir().unwrap();
+        let dir = temp_dir();
         let (addr, mut relay) = start(config_in(dir.path())).unwrap();
         let note = publish(addr, "kept");
         assert_eq!(relay.store().last_seq().0, 1);
@@ -83,7 +82,7 @@ fn relay_starts_serves_stops_and_is_dropped_in_every_host() {
 #[test]
 fn failed_start_is_an_error_and_frees_the_store_in_every_host() {
     in_every_host(|| {
-        let dir = tempdir().unwrap();
+        let dir = temp_dir();
         let fails = |config: Config, cause: &str| {
             let error = format!("{:#}", start(config).err().expect(cause));
             assert!(error.contains(cause), "{error}");
@@ -112,7 +111,7 @@ fn failed_start_is_an_error_and_frees_the_store_in_every_host() {
 
 #[tokio::test]
 async fn relays_of_one_process_are_independent() {
-    let dirs = [tempdir().unwrap(), tempdir().unwrap()];
+    let dirs = [temp_dir(), temp_dir()];
     let (first, first_relay) = start(config_in(dirs[0].path())).unwrap();
     let (second, _second_relay) = start(config_in(dirs[1].path())).unwrap();
     publish(first, "first");
@@ -138,7 +137,7 @@ async fn yielding<T>(call: impl Future<Output = T>) -> T {
 fn async_start_and_stop_let_other_tasks_run() {
     let runtime = Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
-        let dir = tempdir().unwrap();
+        let dir = temp_dir();
         let (addr, relay) = yielding(start_async(config_in(dir.path()))).await.unwrap();
         assert!(start_async(config_in(dir.path())).await.is_err(), "the store is in use");
 
@@ -154,7 +153,7 @@ fn async_start_and_stop_let_other_tasks_run() {
 #[test]
 fn relay_of_an_unfinished_task_stops_with_the_host() {
     for runtime in [current_thread(), multi_thread()] {
-        let dir = tempdir().unwrap();
+        let dir = temp_dir();
         let (_, relay) = start(config_in(dir.path())).unwrap();
         runtime.spawn(async move {
             relay.failed.cancelled().await;
@@ -168,7 +167,7 @@ fn relay_of_an_unfinished_task_stops_with_the_host() {
 
 #[tokio::test]
 async fn monitor_runs_on_the_host_and_does_not_hold_up_the_stop() {
-    let dir = tempdir().unwrap();
+    let dir = temp_dir();
     let (_, relay) = start(config_in(dir.path())).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = RelayEndpoint::new(listener.local_addr().unwrap());
@@ -212,7 +211,7 @@ fn start_leaves_signals_and_the_logger_to_the_host() {
         u64::from_str_radix(mask.trim(), 16).unwrap() & ((1 << 31) - 1)
     };
     let before = caught_signals();
-    let dir = tempdir().unwrap();
+    let dir = temp_dir();
     let (addr, _relay) = start(config_in(dir.path())).unwrap();
     publish(addr, "quiet");
     assert_eq!(caught_signals(), before);
@@ -224,7 +223,7 @@ async fn service_reloads_and_stops_inside_tokio() {
     if !is_alone("service_reloads_and_stops_inside_tokio") {
         return;
     }
-    let dir = tempdir().unwrap();
+    let dir = temp_dir();
     let db = format!("db={}", dir.path().display());
     let settings = [&db, "listen=127.0.0.1:0", "store.map_bytes=1GiB"].map(str::to_owned);
     let loads = Cell::new(0);

@@ -1,7 +1,7 @@
 //! Deletions and requests to vanish by authors who may not write.
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, id_of};
+use zeolite_testkit::{Factory, id_of, temp_dir};
 
 use crate::support::{TIME, TestRelay, check_refused, count, pubkey, relay_in};
 
@@ -23,7 +23,7 @@ fn closed_relay(dir: &tempfile::TempDir, stored: &[Value]) -> TestRelay {
 
 #[test]
 fn denied_author_can_vanish_but_not_advertise() {
-    let (dir, mut factory) = (tempfile::tempdir().unwrap(), Factory::new(1));
+    let (dir, mut factory) = (temp_dir(), Factory::new(1));
     let relay = closed_relay(&dir, &[factory.note(2, TIME, "old")]);
     let mut client = relay.client();
     let mut request = |url, content: &str| {
@@ -42,7 +42,7 @@ fn denied_author_can_vanish_but_not_advertise() {
 
 #[test]
 fn former_member_can_delete_only_what_is_stored() {
-    let (dir, mut factory) = (tempfile::tempdir().unwrap(), Factory::new(1));
+    let (dir, mut factory) = (temp_dir(), Factory::new(1));
     let note = factory.note(FORMER_MEMBER, TIME, "old");
     let article = factory.draft(FORMER_MEMBER).kind(30_023).at(TIME).tag(&["d", "x"]).build();
     let of_member = factory.note(0, TIME, "stays");
@@ -66,7 +66,7 @@ fn former_member_can_delete_only_what_is_stored() {
 
 #[test]
 fn deletion_finds_a_private_event_only_after_a_login() {
-    let (dir, mut factory) = (tempfile::tempdir().unwrap(), Factory::new(1));
+    let (dir, mut factory) = (temp_dir(), Factory::new(1));
     let to = pubkey(0).to_string();
     let message = factory.draft(FORMER_MEMBER).kind(4).at(TIME).tag(&["p", &to]).build();
     let deletion = factory.draft(FORMER_MEMBER).kind(5).tag(&["e", &id_of(&message)]).build();

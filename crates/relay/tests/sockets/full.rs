@@ -1,7 +1,7 @@
 //! A relay whose sockets run out.
 
 use tokio_tungstenite::tungstenite;
-use zeolite_testkit::{WsClient, eventually, exchange};
+use zeolite_testkit::{WsClient, eventually, exchange, skips_without_loopback_range};
 
 use crate::support::{TestRelay, relay};
 
@@ -27,6 +27,9 @@ fn status(relay: &TestRelay, from: &str, path: &str) -> String {
 
 #[test]
 fn one_address_leaves_room_for_others_and_health_always_answers() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(|config| config.server.connections_max = SOCKETS);
     let greedy = fill(|_| relay.client_at("127.0.0.2"));
     assert_eq!(greedy.len(), SOCKETS - RESERVED);
@@ -41,6 +44,9 @@ fn one_address_leaves_room_for_others_and_health_always_answers() {
 
 #[test]
 fn sockets_that_say_nothing_leave_room_too() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(|config| {
         config.server.connections_max = SOCKETS;
         config.server.handshake_s_max = 600;
@@ -51,6 +57,9 @@ fn sockets_that_say_nothing_leave_room_too() {
 
 #[test]
 fn clients_behind_a_trusted_proxy_are_told_apart() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(|config| {
         config.server.connections_max = SOCKETS;
         config.clients.trusted_proxies = vec!["127.0.0.9".parse().unwrap()];

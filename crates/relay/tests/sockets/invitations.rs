@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, WsClient, canonical_id, eventually, now};
+use zeolite_testkit::{Factory, WsClient, canonical_id, eventually, now, temp_dir};
 
 use crate::admin::{self, ADMIN, command, refusal};
 use crate::members_only::{NO_MEMBER, client_as};
@@ -417,7 +417,7 @@ fn signed_list_keeps_within_the_relays_limits_and_has_the_oldest_guests() {
 
 #[test]
 fn members_codes_and_key_outlive_a_restart_and_lists_follow_the_configuration() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), configure);
     let code = new_code(&relay);
     let key = relay.document()["self"].take();
@@ -437,7 +437,7 @@ fn members_codes_and_key_outlive_a_restart_and_lists_follow_the_configuration() 
 
 #[test]
 fn restart_signs_no_notice_again_that_the_size_limit_has_evicted() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let limited = |config: &mut Config| {
         configure(config);
         config.store.events_bytes_max = Some(1 << 20);

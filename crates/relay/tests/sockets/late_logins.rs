@@ -5,7 +5,7 @@ use std::thread;
 
 use rand::RngExt;
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, WsClient, id_of, now, oracle_may_read, run_seeds};
+use zeolite_testkit::{Factory, WsClient, for_seeds, id_of, now, oracle_may_read};
 
 use crate::support::{TIME, TestRelay, pubkey, relay};
 
@@ -196,7 +196,7 @@ fn late_login_of_a_stranger_brings_nothing() {
 /// The request and the logins meet a stream of events at any point.
 #[test]
 fn each_readable_event_comes_once_whenever_the_logins_come() {
-    run_seeds("each_readable_event_comes_once_whenever_the_logins_come", 10, |rng| {
+    for_seeds(10, |rng| {
         let relay = relay(|config| config.query.default_limit = Some(1_000));
         let mut factory = Factory::new(1);
         let events = (0..300).map(|second| {

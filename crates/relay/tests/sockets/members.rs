@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, eventually, id_of};
+use zeolite_testkit::{Factory, eventually, id_of, temp_dir};
 
 use crate::admin::{self, command};
 use crate::support::{TIME, TestRelay, check_refused, pubkey, relay_in};
@@ -27,7 +27,7 @@ fn writers(relay: &TestRelay) -> Vec<usize> {
 
 #[test]
 fn members_follow_the_stored_contact_lists() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), configure);
     let of_two = contacts(2, 0, &[4]);
     check_refused(&mut relay.client(), &of_two, "restricted: only members may write here");

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 use rand::RngExt;
 use serde_json::{Value, json};
 use zeolite_testkit::{
-    Factory, OracleLimits, OracleOutcome, OracleStore, Universe, WsClient,
-    oracle_matches_for_client, run_seeds,
+    Factory, OracleLimits, OracleOutcome, OracleStore, Universe, WsClient, for_seeds,
+    oracle_matches_for_client,
 };
 
 use crate::support::{TestRelay, relay};
@@ -56,7 +56,7 @@ fn query(client: &mut WsClient, filters: &[Value]) -> Vec<String> {
 fn relay_answers_like_the_oracle() {
     // So few that the relay cuts most answers itself.
     let limits = OracleLimits { default: 3, max: 4 };
-    run_seeds("relay_answers_like_the_oracle", 6, |rng| {
+    for_seeds(6, |rng| {
         let relay = relay_for_universe(limits);
         let mut universe = Universe::new(Factory::new(rng.random()));
         let mut oracle = OracleStore::new(&[Universe::OWN_URL]).for_clients().with_limits(limits);
@@ -112,7 +112,7 @@ fn expect_live(watcher: &mut WsClient, live: &[Vec<Value>], event: &Value) {
 #[test]
 fn concurrent_publishers_end_like_the_oracle() {
     let limits = OracleLimits { default: 500, max: 5_000 };
-    run_seeds("concurrent_publishers_end_like_the_oracle", 10, |rng| {
+    for_seeds(10, |rng| {
         let relay = relay_for_universe(limits);
         let mut universe = Universe::new(Factory::new(rng.random()));
         let mut oracle = OracleStore::new(&[Universe::OWN_URL]).for_clients();

@@ -1,12 +1,11 @@
 //! Policy programs as child processes: those of `scripts/policies`, and some that misbehave.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 use zeolite_policy::FailMode;
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, PATIENCE, eventually, skip};
+use zeolite_testkit::{Factory, PATIENCE, eventually, skips_without, temp_dir};
 
 use crate::support::{TIME, relay};
 
@@ -68,19 +67,9 @@ fn policy_gets_the_login_of_the_publisher() {
     assert_eq!(client.try_publish(&other).unwrap(), ok(false, "blocked: who are you"));
 }
 
-/// Reports a skip if the interpreter is missing.
-fn has(interpreter: &str, package: &str) -> bool {
-    let version = Command::new(interpreter).arg("--version").stdout(Stdio::null()).status();
-    let is_installed = version.is_ok_and(|status| status.success());
-    if !is_installed {
-        skip(&format!("{interpreter} is not on PATH: apt install {package}"));
-    }
-    is_installed
-}
-
 #[test]
 fn python_policy_decides() {
-    if !has("python3", "python3") {
+    if skips_without("python3") {
         return;
     }
     let command = format!("EVENTS_PER_MINUTE=3 {}", policy("rate-limit.py"));
@@ -95,7 +84,7 @@ fn python_policy_decides() {
 /// Its sender does not learn that an event is dropped.
 #[test]
 fn node_policy_decides() {
-    if !has("node", "nodejs") {
+    if skips_without("node") {
         return;
     }
     let command = format!("UNWANTED=casino,pills {}", policy("content-filter.mjs"));
@@ -129,7 +118,7 @@ const ACCEPT: &str = r#"echo "{\"id\":\"$id\",\"action\":\"accept\"}""#;
 fn broken_policy_fails_as_configured() {
     let unknown = ACCEPT.replace("accept", "maybe");
     let sleepy = format!("sleep 100; {ACCEPT}");
-    for (name, command, fault) in [
+    let cases = [
         ("reads nothing", "sleep 100".to_owned(), "late"),
         ("answers nothing", "sh -c 'cat >/dev/null'".to_owned(), "late"),
         ("answers late", each(&sleepy), "late"),
@@ -137,7 +126,8 @@ fn broken_policy_fails_as_configured() {
         ("answers with an unknown action", each(&unknown), "garbage"),
         ("ends", "read -r question".to_owned(), "died"),
         ("closes its output", "exec >&-; sleep 100".to_owned(), "died"),
-    ] {
+    ];
+    let check = |(name, command, fault): (&str, String, &str)| {
         for (fail, expected) in [
             (FailMode::Closed, ok(false, "error: the write policy plugin did not respond")),
             (FailMode::Open, ok(true, "")),
@@ -165,7 +155,13 @@ fn broken_policy_fails_as_configured() {
             let is_healthy = relay.get("/health", "").starts_with("HTTP/1.1 200");
             assert_eq!(is_healthy, fail == FailMode::Open, "{name}");
         }
-    }
+    };
+    // Each case mostly waits for its plugin to time out or to exit.
+    std::thread::scope(|scope| {
+        for case in cases {
+            scope.spawn(move || check(case));
+        }
+    });
 }
 
 /// The burst takes longer than one answer may.
@@ -209,7 +205,7 @@ fn policy_may_answer_in_any_order() {
 #[test]
 fn edited_policy_is_restarted() {
     use std::os::unix::fs::PermissionsExt;
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join("policy.sh");
     let write = |answer: &str| {
         let script = format!("#!/bin/sh\nexec {}\n", each(answer));

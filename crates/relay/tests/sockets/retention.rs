@@ -7,7 +7,7 @@ use zeolite_policy::RetentionRule;
 use zeolite_proto::{EventParser, Timestamp, Verified};
 use zeolite_relay::config::Config;
 use zeolite_store::{Options, Store, event_bytes, open};
-use zeolite_testkit::{Factory, WsClient, eventually, now};
+use zeolite_testkit::{Factory, WsClient, eventually, now, temp_dir};
 
 use crate::reconcile::reconcile;
 use crate::support::{TestRelay, check_refused, count, pubkey, relay, relay_in};
@@ -53,7 +53,7 @@ fn removed(relay: &TestRelay, rule: &str) -> u64 {
 /// nothing.
 #[test]
 fn old_events_are_removed_and_refused() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let events = fill(dir.path(), 1_500);
     // A short life, with luck in the middle of the work.
     let relay = relay_in(dir.path(), by_age);
@@ -90,7 +90,7 @@ fn old_events_are_removed_and_refused() {
 /// Events that are older still are refused, also after a restart.
 #[test]
 fn oldest_events_are_removed_above_the_bound() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), small);
     let (mut client, mut factory) = (relay.client(), Factory::new(1));
     let start = now() - 100_000;
@@ -149,7 +149,7 @@ fn flood(relay: &TestRelay, client: &mut WsClient, notes: std::ops::Range<u64>, 
 /// They are not kept longer than others, and new events are not refused for them.
 #[test]
 fn events_dated_ahead_are_removed_in_the_order_of_arrival() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), small);
     let (mut client, mut factory) = (relay.client(), Factory::new(1));
     let first = factory.note(2, now() + 700, "dated ahead");
@@ -184,7 +184,7 @@ fn exempt_events_do_not_count_towards_the_bound() {
 /// The clock may be wrong then: in the first hour the time continues from that event.
 #[test]
 fn little_expires_at_a_start_far_ahead_of_the_newest_event() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let newest = now() - 30 * DAY;
     let expiring = |hours: u64| {
         let at = (newest + hours * 3600).to_string();
@@ -241,7 +241,7 @@ fn store_far_above_its_bound_does_not_wait_for_the_period() {
 /// For an hour, the clock for deletions continues from the newest event of that store.
 #[test]
 fn oldest_events_go_first_after_a_start_with_an_old_store() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), small);
     relay.client().publish_all(&large_notes(now() - 100 * DAY, 8));
     relay.stop();
@@ -253,7 +253,7 @@ fn oldest_events_go_first_after_a_start_with_an_old_store() {
 
 #[test]
 fn floor_does_not_return_with_a_bound_that_was_lifted() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let notes = large_notes(now() - DAY, 11);
     let relay = relay_in(dir.path(), small);
     relay.client().publish_all(&notes);

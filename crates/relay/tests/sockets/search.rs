@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, id_of};
+use zeolite_testkit::{Factory, id_of, temp_dir};
 
 use crate::support::{TIME, relay, relay_in};
 
@@ -99,7 +99,7 @@ fn search_costs_ten_queries() {
 
 #[test]
 fn relay_serves_with_search_off_and_with_an_unwritable_index() {
-    let (dir, mut factory) = (tempfile::tempdir().unwrap(), Factory::new(1));
+    let (dir, mut factory) = (temp_dir(), Factory::new(1));
     let notes = [1, 0].map(|age| factory.note(0, TIME + age, &format!("tea {age}")));
     let relay = relay_in(dir.path(), |config| config.search.enabled = false);
     relay.client().publish(&notes[0]);

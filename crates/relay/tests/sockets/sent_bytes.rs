@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, eventually, exchange, now};
+use zeolite_testkit::{Factory, eventually, exchange, now, skips_without_loopback_range};
 
 use crate::support::{TIME, TestRelay, relay};
 
@@ -34,6 +34,9 @@ fn check_not_faster(bytes: usize, per_s: u64, since: Instant) {
 
 #[test]
 fn connections_of_an_address_share_the_limit_also_when_they_reconnect() {
+    if skips_without_loopback_range() {
+        return;
+    }
     const PER_S: u64 = 1_000_000;
     let relay = limited(PER_S, |_| {});
     relay.client().publish_all(&notes(5, 3_000));
@@ -54,6 +57,9 @@ fn connections_of_an_address_share_the_limit_also_when_they_reconnect() {
 /// One event at a time, which the fan-out would write to the socket itself.
 #[test]
 fn live_events_count() {
+    if skips_without_loopback_range() {
+        return;
+    }
     const PER_S: u64 = 400_000;
     let relay = limited(PER_S, |_| {});
     let (mut publisher, mut subscriber) = (relay.client(), relay.client_at("127.0.0.2").unwrap());
@@ -73,6 +79,9 @@ fn live_events_count() {
 
 #[test]
 fn reconciliation_and_pages_count() {
+    if skips_without_loopback_range() {
+        return;
+    }
     const PER_S: u64 = 200_000;
     let relay = limited(PER_S, |_| {});
     relay.client().publish_all(&notes(200, 500));
@@ -96,6 +105,9 @@ fn reconciliation_and_pages_count() {
 /// The first address would need days for its answer.
 #[test]
 fn other_addresses_and_health_do_not_wait() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(|config| {
         config.clients.sent_bytes_per_s = Some(1);
         config.clients.sent_bytes_burst = 500_000;
@@ -116,6 +128,9 @@ fn other_addresses_and_health_do_not_wait() {
 /// `lag_events_max`.
 #[test]
 fn throttled_subscriber_misses_nothing() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = limited(100_000, |config| {
         config.live.outbox_bytes_max = 300_000;
         config.live.lag_s_max = 1;

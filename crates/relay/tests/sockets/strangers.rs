@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 use zeolite_relay::config::Config;
-use zeolite_testkit::{Factory, WsClient, eventually, id_of, now};
+use zeolite_testkit::{
+    Factory, WsClient, eventually, id_of, now, skips_without_loopback_range, temp_dir,
+};
 
 use crate::members_only::{self, BOB, client_as};
 use crate::support::{TIME, TestRelay, check_refused, count, pubkey, relay, relay_in};
@@ -120,6 +122,9 @@ fn wraps_mentions_and_open_kinds_share_one_quota_without_a_size_limit() {
 
 #[test]
 fn flood_pushes_out_its_own_events_and_not_those_from_other_addresses() {
+    if skips_without_loopback_range() {
+        return;
+    }
     let relay = relay(with_mentions);
     let early = mention(0, TIME);
     relay.client_at("127.0.0.2").unwrap().publish(&early);
@@ -152,7 +157,7 @@ fn mirror_fills_the_quota_and_does_not_bring_back_what_was_removed() {
 
 #[test]
 fn quota_outlives_a_restart_and_spares_what_was_stored_under_other_rules() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let open = relay_in(dir.path(), |_| {});
     let earlier = wraps(100..130);
     open.client().publish_all(&earlier);

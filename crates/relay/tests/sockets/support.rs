@@ -9,7 +9,7 @@ use zeolite_proto::PubKey;
 use zeolite_relay::config::Config;
 use zeolite_relay::server::Core;
 use zeolite_relay::start;
-use zeolite_testkit::{Factory, RelayEndpoint, WsClient};
+use zeolite_testkit::{Factory, RelayEndpoint, WsClient, temp_dir};
 
 /// A time at which events can be made.
 pub(crate) const TIME: u64 = 1_700_000_000;
@@ -23,7 +23,7 @@ pub(crate) struct TestRelay {
 
 /// Starts a relay with an empty store and with changes to the default configuration.
 pub(crate) fn relay(configure: impl FnOnce(&mut Config)) -> TestRelay {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let relay = relay_in(dir.path(), configure);
     TestRelay { _dir: Some(dir), ..relay }
 }

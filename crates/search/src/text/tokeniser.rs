@@ -296,7 +296,7 @@ impl Tokeniser {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -324,7 +324,7 @@ mod tests {
             "\u{20e3}",
             "\u{93e}",
         ];
-        run_seeds("shortcuts_give_the_units_of_the_normalised_text", 200, |rng| {
+        for_seeds(200, |rng| {
             let text: String = (0..300).map(|_| PIECES[rng.random_range(0..20)]).collect();
             let units = crate::text::Text::new(&text);
             assert_eq!(units.term_count(), units.terms().count());

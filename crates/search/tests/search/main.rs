@@ -20,7 +20,7 @@ use zeolite_search::{Indexer, SearchIndex, SearchKinds, SearchRequest, SearchSca
 use zeolite_store::{
     Admitter, Committer, Durability, Options, ScanOptions, ScanState, SliceBudget, Store,
 };
-use zeolite_testkit::{Factory, id_of};
+use zeolite_testkit::{Factory, id_of, temp_dir};
 
 /// The time of events that have no other.
 const TIME: u64 = 1_700_000_000;
@@ -69,7 +69,7 @@ struct World {
 
 impl World {
     fn with(events: &[Value]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let mut world = Self::open(dir.path());
         world.add(events);
         Self { _dir: Some(dir), ..world }

@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use zeolite_filter_index::FilterIndex;
 use zeolite_search::{Document, SearchIndex, SearchRequest};
-use zeolite_testkit::{Factory, TestRng, id_of, ids_of, oracle_matches, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds, id_of, ids_of, oracle_matches};
 
 use crate::{TIME, World, ids, parse, profile, request, search_kinds};
 
@@ -141,7 +141,7 @@ fn hundred_asian_words_find_what_a_substring_search_finds() {
 
 #[test]
 fn random_filters_find_what_a_naive_search_finds() {
-    run_seeds("random_filters_find_what_a_naive_search_finds", 2, |rng| {
+    for_seeds(2, |rng| {
         let word = |rng: &mut TestRng| format!("w{}", rng.random_range(0..6));
         let (mut factory, mut world, mut notes) =
             (Factory::unsigned(1), World::with(&[]), Vec::new());
@@ -274,7 +274,7 @@ fn keys_and_ids_are_looked_up() {
 
 #[test]
 fn random_characters_are_a_query_that_finds_them() {
-    run_seeds("random_characters_are_a_query_that_finds_them", 1, |rng| {
+    for_seeds(1, |rng| {
         let parts: Vec<_> =
             "a,É,ß, ,-,|,:,://,/,東,ｶ,ﾞ,ำ,\u{301},\u{200d},ﷺ,🔥,\0,\n,한".split(',').collect();
         let mut text =

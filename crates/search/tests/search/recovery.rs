@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use zeolite_proto::{Kind, Seq};
 use zeolite_search::{SearchIndex, SearchKinds};
 use zeolite_store::DATA_FILE;
-use zeolite_testkit::{Factory, PATIENCE, id_of};
+use zeolite_testkit::{Factory, PATIENCE, id_of, scaled, temp_dir};
 
 use crate::{TIME, World};
 
@@ -72,14 +72,14 @@ fn run_child(dir: &Path) {
 }
 
 #[test]
-fn index_killed_200_times_continues_and_equals_a_fresh_one() {
+fn index_killed_many_times_continues_and_equals_a_fresh_one() {
     if let Some(dir) = env::var_os(CHILD_DIR) {
         return run_child(dir.as_ref());
     }
-    let (dir, mut indexed, mut commit_time) = (tempfile::tempdir().unwrap(), 0, Duration::ZERO);
-    for kill in 0..200 {
+    let (dir, mut indexed, mut commit_time) = (temp_dir(), 0, Duration::ZERO);
+    for kill in 0..scaled(200) as u32 {
         let mut command = Command::new(env::current_exe().unwrap());
-        command.args(["index_killed_200_times", "--nocapture"]).env(CHILD_DIR, dir.path());
+        command.args(["index_killed_many_times", "--nocapture"]).env(CHILD_DIR, dir.path());
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let mut reports = lines.filter_map(|line| line.unwrap().parse::<u64>().ok());
@@ -102,7 +102,7 @@ fn index_killed_200_times_continues_and_equals_a_fresh_one() {
 fn damaged_or_missing_file_leads_to_a_rebuild() {
     for extension in ["json", "pos", "fast", "del"] {
         for damage in ["truncated", "changed", "missing"] {
-            let dir = tempfile::tempdir().unwrap();
+            let dir = temp_dir();
             index_events(dir.path(), 0..40);
             index_events(dir.path(), 40..50);
             let path = file_with(dir.path(), extension);
@@ -123,7 +123,7 @@ fn damaged_or_missing_file_leads_to_a_rebuild() {
 #[test]
 fn restored_store_leads_to_a_rebuild() {
     for case in ["fewer events", "other events", "removal undone", "another store"] {
-        let temporary = tempfile::tempdir().unwrap();
+        let temporary = temp_dir();
         let dir = temporary.path();
         index_events(dir, 0..40);
         fs::copy(dir.join(DATA_FILE), dir.join("backup")).unwrap();

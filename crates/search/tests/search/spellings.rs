@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 use zeolite_search::ExactSearch;
-use zeolite_testkit::{Factory, TestRng, id_of, ids_of, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds, id_of, ids_of};
 
 use crate::matching::{Case, check_cases, is_live_match};
 use crate::{TIME, World, parse, request};
@@ -182,7 +182,7 @@ fn random_words(rng: &mut TestRng) -> Vec<String> {
 
 #[test]
 fn any_run_of_words_copied_from_a_note_finds_it() {
-    run_seeds("any_run_of_words_copied_from_a_note_finds_it", 2, |rng| {
+    for_seeds(2, |rng| {
         let mut factory = Factory::unsigned(1);
         let texts: Vec<_> = (0..60).map(|_| random_words(rng)).collect();
         let notes: Vec<_> =
@@ -204,7 +204,7 @@ fn any_run_of_words_copied_from_a_note_finds_it() {
 
 #[test]
 fn index_log_and_live_feed_agree_on_related_forms() {
-    run_seeds("index_log_and_live_feed_agree_on_related_forms", 2, |rng| {
+    for_seeds(2, |rng| {
         let words = ["relay", "relays", "MyRelay", "city", "cities", "BigCities", "a/b", "x", "🔥"];
         let mut text = |length_max| {
             let length = rng.random_range(1..=length_max);

@@ -6,7 +6,7 @@ use crate::support::{Step, World, text};
 use proptest::prelude::*;
 use rand::RngExt;
 use zeolite_session::{Session, SessionLimits};
-use zeolite_testkit::{Factory, Scheduler, run_seeds};
+use zeolite_testkit::{Factory, Scheduler, for_seeds};
 
 /// No answer is longer than its message and this: the frame of a reply and a text of the relay's
 /// own, of which [`zeolite_proto::limits::ERROR_BYTES_MAX`] bytes can need six each in JSON.
@@ -146,7 +146,7 @@ fn deep_nesting_is_refused() {
 /// The session has the same subscriptions as a plain map, after random commands.
 #[test]
 fn subscriptions_follow_a_map() {
-    run_seeds("subscriptions_follow_a_map", 200, |rng| {
+    for_seeds(200, |rng| {
         let limits = SessionLimits { subscriptions_max: 4, ..SessionLimits::default() };
         let mut world = World::new(limits);
         let mut open: BTreeMap<String, u64> = BTreeMap::new();

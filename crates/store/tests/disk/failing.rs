@@ -3,10 +3,9 @@
 use std::path::Path;
 
 use rand::{RngExt, SeedableRng};
-use tempfile::TempDir;
 use zeolite_proto::Timestamp;
 use zeolite_store::{Admitter, Committer, Options, Store, WriteError, open};
-use zeolite_testkit::{Factory, OracleStore, TestRng, Universe, run_seeds};
+use zeolite_testkit::{Factory, OracleStore, TestRng, Universe, for_seeds, temp_dir};
 
 use crate::simulated::{Disk, Fault};
 use crate::test_store::{all_of, sets::assert_sets, verified};
@@ -40,7 +39,7 @@ fn run(seed: u64, fault: Fault) -> bool {
     let rng = &mut TestRng::seed_from_u64(seed);
     let (options, mut universe) = (options(rng), Universe::new(Factory::unsigned(seed)));
     let mut oracle = OracleStore::new(&[Universe::OWN_URL]);
-    let dir = TempDir::new().expect("a temporary directory");
+    let dir = temp_dir();
     Disk { fault: Some(fault), ..Disk::default() }.begin();
     let mut opened = open_again(dir.path(), &options);
     let mut failures = 0;
@@ -82,7 +81,7 @@ fn run(seed: u64, fault: Fault) -> bool {
 
 #[test]
 fn writes_resume_after_any_call_failed() {
-    run_seeds("writes_resume_after_any_call_failed", 2, |rng| {
+    for_seeds(2, |rng| {
         let seed = rng.random();
         for after in 0.. {
             if !run(seed, Fault { after, is_late: rng.random() }) {

@@ -1,11 +1,10 @@
 //! Files from systems with other page sizes.
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use zeolite_proto::{Outcome, Timestamp};
 use zeolite_store::{DATA_FILE, Options, RepairSource, Store, check_pages};
-use zeolite_testkit::Factory;
 use zeolite_testkit::empty_file::{self, PAGE_SIZES};
+use zeolite_testkit::{Factory, scaled, temp_dir};
 
 use crate::simulated::Disk;
 use crate::test_store::{TestStore, all_of};
@@ -32,7 +31,7 @@ fn notes(factory: &mut Factory, from: u64) -> Vec<Value> {
 #[test]
 fn store_of_any_page_size_fills_its_disk_and_takes_deletions() {
     const DISK_BYTES: usize = 32 << 20;
-    for page_bytes in PAGE_SIZES {
+    for page_bytes in PAGE_SIZES.into_iter().rev().take(scaled(PAGE_SIZES.len() as u64) as usize) {
         let mut factory = Factory::unsigned(1);
         let mut test = store_with_pages(page_bytes);
         Disk { capacity: Some(DISK_BYTES), ..Disk::default() }.begin();
@@ -74,7 +73,7 @@ fn store_of_any_page_size_is_counted_checked_copied_and_repaired() {
         assert_eq!(stats.file_bytes, test.store().file_bytes() as u64);
         assert_eq!(stats.stored_bytes, *stored_bytes.get_or_insert(stats.stored_bytes));
 
-        let [backup, compact, repaired] = [(); 3].map(|()| TempDir::new().unwrap());
+        let [backup, compact, repaired] = [(); 3].map(|()| temp_dir());
         test.store().backup(backup.path()).unwrap();
         test.store().compact(compact.path()).unwrap();
         test.close();

@@ -7,7 +7,7 @@ use rand::{Rng, RngExt};
 use tempfile::TempDir;
 use zeolite_proto::{Kind, Timestamp};
 use zeolite_store::{Durability, FORMAT_VERSION, Options, Store, format_of, open};
-use zeolite_testkit::{Factory, TestRng, Universe, run_seeds};
+use zeolite_testkit::{Factory, TestRng, Universe, for_seeds, temp_dir};
 
 use crate::simulated::{Disk, Step};
 use crate::test_store::{all_of, archived_in, sets::assert_sets, sorted_ids, verified};
@@ -124,10 +124,10 @@ fn check(dir: &Path, options: &Options, states: &[(usize, State)], cut: usize, r
 
 #[test]
 fn acknowledged_events_survive_a_power_cut() {
-    run_seeds("acknowledged_events_survive_a_power_cut", 8, |rng| {
+    for_seeds(8, |rng| {
         let options = options(rng);
         let mut universe = Universe::new(Factory::unsigned(rng.random()));
-        let mut dir = TempDir::new().expect("a temporary directory");
+        let mut dir = temp_dir();
         // A new store is no store before its first commit.
         drop(open(dir.path(), options.clone()).expect("a store"));
         for _ in 0..2 {
@@ -137,7 +137,7 @@ fn acknowledged_events_survive_a_power_cut() {
             let steps = Disk::end().steps;
             for _ in 0..CUTS / 2 {
                 let cut = rng.random_range(0..steps.len());
-                dir = TempDir::new().expect("a temporary directory");
+                dir = temp_dir();
                 let image = image_after(&before, &steps, cut, rng);
                 std::fs::write(dir.path().join("data.mdb"), image).expect("room for a copy");
                 check(dir.path(), &options, &states, cut, rng);
@@ -150,14 +150,14 @@ fn acknowledged_events_survive_a_power_cut() {
 pub(crate) fn released_file(format: u32) -> Vec<u8> {
     let path = format!("{}/tests/released/format-{format}.tar.zst", env!("CARGO_MANIFEST_DIR"));
     let file = std::fs::File::open(path).expect("each format has a store");
-    let dir = TempDir::new().expect("a temporary directory");
+    let dir = temp_dir();
     let mut archive = tar::Archive::new(zstd::Decoder::new(file).expect("zstd"));
     archive.unpack(dir.path()).expect("an archive");
     std::fs::read(dir.path().join("store/data.mdb")).expect("the store's file")
 }
 
 pub(crate) fn store_with(file: &[u8]) -> TempDir {
-    let dir = TempDir::new().expect("a temporary directory");
+    let dir = temp_dir();
     std::fs::write(dir.path().join("data.mdb"), file).expect("room for a copy");
     dir
 }
@@ -165,7 +165,7 @@ pub(crate) fn store_with(file: &[u8]) -> TempDir {
 /// The head is small, so the conversion writes and merges many runs.
 #[test]
 fn conversion_survives_a_power_cut() {
-    run_seeds("conversion_survives_a_power_cut", 1, |rng| {
+    for_seeds(1, |rng| {
         let options = Options { head_events_max: 30, map_bytes: 1 << 26, ..Options::default() };
         let assert_whole = |store: &Store, expected: &State| {
             let report = store.check(&mut |_| {}).expect("a check");

@@ -5,10 +5,9 @@ use std::path::Path;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::json;
-use tempfile::TempDir;
 use zeolite_store::{DATA_FILE, FORMAT_VERSION, Options, Store, format_of, open};
 use zeolite_testkit::empty_file::PAGE_SIZES;
-use zeolite_testkit::{Factory, run_seeds};
+use zeolite_testkit::{Factory, for_seeds, temp_dir};
 
 use crate::page_sizes::store_with_pages;
 use crate::power_cut::{released_file, store_with};
@@ -76,7 +75,7 @@ fn released_store_is_not_converted_without_room() {
 
 #[test]
 fn room_that_a_refusal_names_is_enough() {
-    run_seeds("room_that_a_refusal_names_is_enough", 3, |rng| {
+    for_seeds(3, |rng| {
         let tags = *[0, 10, 1_000].choose(rng).unwrap();
         let events = rng.random_range(50_000..200_000) / (tags + 20);
         let file = unindexed_file(*PAGE_SIZES.choose(rng).unwrap(), events, tags);
@@ -134,8 +133,8 @@ fn copy_is_begun_only_if_it_fits() {
     let dir = store_with(&released_file(FORMAT_VERSION));
     let store = Store::open_read_only(dir.path()).unwrap();
     for copy in [Store::backup, Store::compact] {
-        let bytes = copy(&store, TempDir::new().unwrap().path()).unwrap() as usize;
-        let out = TempDir::new().unwrap();
+        let bytes = copy(&store, temp_dir().path()).unwrap() as usize;
+        let out = temp_dir();
         begin_disk(0, bytes - 1);
         assert!(needed_bytes(&copy(&store, out.path()).unwrap_err().to_string()) >= bytes);
         begin_disk(0, bytes);

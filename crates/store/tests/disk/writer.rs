@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use zeolite_proto::{Event, Outcome, RemovalCause, Seq, Timestamp};
 use zeolite_store::{
     Backlog, GroupCommit, Options, Removal, WriteObserver, Writer, WriterError, open,
 };
-use zeolite_testkit::{Factory, eventually, id_of};
+use zeolite_testkit::{Factory, eventually, id_of, temp_dir};
 
 use crate::simulated::{Disk, Fault};
 use crate::test_store::{TestStore, all_of, verified};
@@ -65,7 +64,7 @@ fn removal_that_lost_a_part_is_never_reported_as_done() {
 #[test]
 fn deletion_that_failed_can_be_repeated() {
     Disk::default().begin();
-    let dir = TempDir::new().expect("a temporary directory");
+    let dir = temp_dir();
     let (store, admitter, committer) = open(dir.path(), Options::default()).expect("a store");
     let mut writer = Writer::new(admitter, committer);
     let invalidations = Arc::default();
@@ -87,7 +86,7 @@ fn deletion_that_failed_can_be_repeated() {
 #[test]
 fn load_that_failed_reports_no_later_batch_and_leaves_the_writer_usable() {
     Disk::default().begin();
-    let dir = TempDir::new().expect("a temporary directory");
+    let dir = temp_dir();
     let (store, admitter, committer) = open(dir.path(), Options::default()).expect("a store");
     let mut writer = Writer::new(admitter, committer);
     let notes = notes();

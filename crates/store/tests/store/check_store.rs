@@ -5,7 +5,7 @@ use std::io::{Seek, SeekFrom, Write};
 
 use rand::RngExt;
 use zeolite_store::{DATA_FILE, Options, Store, check_pages, check_store};
-use zeolite_testkit::{Factory, run_seeds};
+use zeolite_testkit::{Factory, for_seeds};
 
 use crate::test_store::TestStore;
 
@@ -47,7 +47,7 @@ fn corrupt_page_gives_the_findings_of_the_separate_checks() {
         file.seek(SeekFrom::Start(at as u64)).unwrap();
         file.write_all(bytes).unwrap();
     };
-    run_seeds("corrupt_page_gives_the_findings_of_the_separate_checks", 40, |rng| {
+    for_seeds(40, |rng| {
         let page = rng.random_range(16..original.len() / PAGE_BYTES) * PAGE_BYTES;
         // With its number and flags intact, LMDB would follow whatever else the page says.
         let garbled = page + [0, 12, 16][rng.random_range(0..3)]..page + PAGE_BYTES;

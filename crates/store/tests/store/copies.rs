@@ -12,7 +12,7 @@ use zeolite_store::{
     Admitter, Committer, CopyError, Options, Scan, ScanOptions, ScanState, SliceBudget, Store,
     count, open,
 };
-use zeolite_testkit::{Factory, TestRng};
+use zeolite_testkit::{Factory, TestRng, temp_dir};
 
 const NOW: Timestamp = Timestamp(1_700_100_000);
 
@@ -67,7 +67,7 @@ fn all(store: &Store) -> Vec<(Seq, Vec<u8>)> {
 /// A copy holds what its original held, tombstones included, is sound, and can be written to.
 #[test]
 fn copies_are_whole_stores() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (store, mut admitter, mut committer) =
         open(&dir.path().join("db"), Options::default()).unwrap();
     let mut source = Source::new();
@@ -104,7 +104,7 @@ fn copies_are_whole_stores() {
 /// A compact copy is smaller than a store that lost most of its events.
 #[test]
 fn compact_gives_free_pages_back() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (store, mut admitter, mut committer) =
         open(&dir.path().join("db"), Options::default()).unwrap();
     let mut source = Source::new();
@@ -131,7 +131,7 @@ fn compact_gives_free_pages_back() {
 /// it began; so does a reader that opens the store beside the writer.
 #[test]
 fn backups_and_readers_are_consistent_beside_a_writer() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let options = Options { head_events_max: 100, ..Options::default() };
     let (store, mut admitter, mut committer) = open(&dir.path().join("db"), options).unwrap();
     let mut source = Source::new();
@@ -165,7 +165,7 @@ fn backups_and_readers_are_consistent_beside_a_writer() {
 /// The figures are those of a plain count, whether events are in the head or on disk.
 #[test]
 fn stats_count_what_is_there() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (store, mut admitter, mut committer) = open(dir.path(), Options::default()).unwrap();
     let mut source = Source::new();
     for flush in [false, true] {
@@ -191,13 +191,13 @@ fn stats_count_what_is_there() {
 /// disk and merges runs: it never counts what is gone.
 #[test]
 fn removed_events_are_not_counted_with_an_old_head() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let (store, mut admitter, mut committer) = open(dir.path(), Options::default()).unwrap();
     let mut source = Source::new();
     let batch = source.batch(200);
     write(&mut admitter, &mut committer, batch);
     let events = all(&store);
-    let copy = tempfile::tempdir().unwrap();
+    let copy = temp_dir();
     let from = dir.path().join("data.mdb");
     let reader_dir = copy.path().join("db");
     std::fs::create_dir(&reader_dir).unwrap();

@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 use zeolite_proto::{Event, Filter, Hll, Kind, PrivateKinds, PubKey, Seq, Timestamp, Viewer};
 use zeolite_store::{Count, Durability, Options, SliceBudget};
-use zeolite_testkit::{TestRng, oracle_matches, oracle_may_read, run_seeds};
+use zeolite_testkit::{TestRng, for_seeds, oracle_matches, oracle_may_read};
 
 use crate::forge::forged;
 use crate::test_store::TestStore;
@@ -86,7 +86,7 @@ fn count(
 /// that one event has from before and after a removal.
 #[test]
 fn events_that_were_removed_and_stored_again_count_once() {
-    run_seeds("events_that_were_removed_and_stored_again_count_once", 4, |rng| {
+    for_seeds(4, |rng| {
         let mut test =
             TestStore::new(Options { durability: Durability::Fast, ..Options::default() });
         let note = |_| forged(rng.random(), 0, rng.random_range(0..900), 1, &[]);
@@ -118,7 +118,7 @@ fn events_that_were_removed_and_stored_again_count_once() {
 /// NIP-09, NIP-40, NIP-42, NIP-45, NIP-62. Events are in the head, on disk and in both.
 #[test]
 fn counts_of_authors_and_tags_equal_those_of_the_oracle() {
-    run_seeds("counts_of_authors_and_tags_equal_those_of_the_oracle", 4, |rng| {
+    for_seeds(4, |rng| {
         let mut test = TestStore::new(Options {
             head_events_max: *[600, 3_000].choose(rng).unwrap(),
             durability: Durability::Fast,

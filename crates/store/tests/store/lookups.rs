@@ -7,7 +7,7 @@ use rand::seq::IndexedRandom;
 use serde_json::json;
 use zeolite_proto::{Filter, Seq, Timestamp, Viewer};
 use zeolite_store::{BuildState, Dimension, Options, ReconcileSet, Scan, SetOptions, SliceBudget};
-use zeolite_testkit::{Factory, id_of, run_seeds};
+use zeolite_testkit::{Factory, for_seeds, id_of};
 
 use crate::forge::forged;
 use crate::test_store::{TestStore, event};
@@ -35,7 +35,7 @@ fn events_that_were_removed_and_stored_again_are_found_by_id() {
 
 #[test]
 fn index_alone_tells_which_events_are_stored() {
-    run_seeds("index_alone_tells_which_events_are_stored", 10, |rng| {
+    for_seeds(10, |rng| {
         let mut test = TestStore::new(Options { head_events_max: 32, ..Options::default() });
         let mut factory = Factory::unsigned(1);
         let mut sent = vec![factory.draft(0).at(0).build()];

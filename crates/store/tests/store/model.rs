@@ -4,7 +4,7 @@ use crate::test_store::{TestStore, in_oracle_terms, sets::assert_sets, sorted_id
 use serde_json::{Value, json};
 use zeolite_proto::Kind;
 use zeolite_store::{Durability, Options};
-use zeolite_testkit::{Factory, OracleStore, Scheduler, TestRng, Universe, run_seeds};
+use zeolite_testkit::{Factory, OracleStore, Scheduler, TestRng, Universe, for_seeds};
 
 use rand::RngExt;
 
@@ -146,7 +146,7 @@ impl Model {
 /// with one another.
 #[test]
 fn random_workloads_equal_the_oracle() {
-    run_seeds("random_workloads_equal_the_oracle", 60, |rng| {
+    for_seeds(60, |rng| {
         let mut model = Model {
             test: TestStore::new(options(rng)),
             oracle: OracleStore::new(&[Universe::OWN_URL]),
@@ -176,7 +176,7 @@ fn random_workloads_equal_the_oracle() {
 #[test]
 fn order_and_batches_do_not_matter() {
     use rand::seq::SliceRandom;
-    run_seeds("order_and_batches_do_not_matter", 40, |rng| {
+    for_seeds(40, |rng| {
         let mut universe = Universe::new(Factory::unsigned(rng.random()));
         let now = Universe::now(rng);
         let mut events = universe.shuffled(30, rng);

@@ -8,7 +8,7 @@ use rand::RngExt;
 use serde_json::Value;
 use zeolite_proto::{Event, Outcome, Seq, Timestamp};
 use zeolite_store::{Exempt, OldestFirst, Options, SliceBudget, Store, event_bytes};
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds, temp_dir};
 
 const NOW: u64 = 10_000;
 
@@ -79,7 +79,7 @@ fn notes(factory: &mut Factory, rng: &mut TestRng) -> Vec<Value> {
 /// stored, in order, wherever it is sliced; and the sum is that of what is committed.
 #[test]
 fn oldest_first_walk_and_byte_sums_match_the_model() {
-    run_seeds("oldest_first_walk_and_byte_sums_match_the_model", 12, |rng| {
+    for_seeds(12, |rng| {
         let mut factory = Factory::unsigned(1);
         let exempt_at_first = Some(exempt(0..20));
         let options =
@@ -137,7 +137,7 @@ fn stored_bytes_estimate_a_compact_file() {
     test.commit_all();
     test.flush_all();
     let bytes = test.store().stored_bytes().expect("a sum");
-    let copies = tempfile::tempdir().expect("a directory");
+    let copies = temp_dir();
     let copy = copies.path().join("copy");
     let file = test.store().compact(&copy).expect("a copy");
     let reader = Store::open_read_only(&copy).expect("a store");

@@ -4,7 +4,7 @@ use crate::test_store::{TestStore, all_of};
 use serde_json::json;
 use zeolite_proto::{Outcome, Seq};
 use zeolite_store::{OpenError, Options, Store, open};
-use zeolite_testkit::Factory;
+use zeolite_testkit::{Factory, temp_dir};
 
 const NOW: u64 = 2_000;
 
@@ -30,7 +30,7 @@ fn second_writer_learns_who_holds_the_store() {
 /// The lock is released with the last of admitter and committer, even if readers remain.
 #[test]
 fn lock_is_released_with_the_last_writer() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir();
     let (store, admitter, committer) = open(dir.path(), Options::default()).expect("a store");
     drop(admitter);
     assert!(matches!(open(dir.path(), Options::default()), Err(OpenError::InUse { .. })));
@@ -43,7 +43,7 @@ fn lock_is_released_with_the_last_writer() {
 
 #[test]
 fn reading_creates_nothing() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir();
     assert!(matches!(Store::open_read_only(dir.path()), Err(OpenError::Missing(_))));
     assert_eq!(dir.path().read_dir().expect("a directory").count(), 0);
 }
@@ -138,7 +138,7 @@ fn tombstones_of_expired_versions_keep_out_only_deleted_ones() {
 /// An operator need not know of pages.
 #[test]
 fn any_map_size_will_do() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir();
     let options = Options { map_bytes: 10_000_000, ..Options::default() };
     open(dir.path(), options).expect("a store");
 }

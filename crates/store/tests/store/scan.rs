@@ -19,7 +19,7 @@ use zeolite_store::{
     Admitter, Committer, Count, Options, PendingBatch, Problem, Scan, ScanOptions, ScanState,
     SliceBudget, Store, count, open,
 };
-use zeolite_testkit::{TestRng, oracle_matches, oracle_may_read, run_seeds};
+use zeolite_testkit::{TestRng, for_seeds, oracle_matches, oracle_may_read, temp_dir};
 
 /// A store, its writers, and everything that was ever put into it.
 struct Fixture {
@@ -41,7 +41,7 @@ struct Shape {
 
 impl Fixture {
     fn new(rng: &mut TestRng) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let options = Options {
             head_events_max: *[16, 200, 1 << 18].choose(rng).unwrap(),
             durability: zeolite_store::Durability::Fast,
@@ -413,7 +413,7 @@ fn check_disturbed(rng: &mut TestRng, test: &mut Fixture, filters: &[Value], sha
 /// NIP-01, NIP-40, NIP-45, NIP-67.
 #[test]
 fn scans_give_what_the_model_gives() {
-    run_seeds("scans_give_what_the_model_gives", 60, |rng| {
+    for_seeds(60, |rng| {
         let mut test = Fixture::new(rng);
         let shape = Shape {
             seconds: *[1, 3, 50, 900].choose(rng).unwrap(),
@@ -449,7 +449,7 @@ fn profiles(authors: impl Iterator<Item = u8>, version: u64) -> Vec<Event> {
 /// one was not there yet.
 #[test]
 fn profile_found_if_replaced_before_the_first_slice() {
-    run_seeds("profile_found_if_replaced_before_the_first_slice", 1, |rng| {
+    for_seeds(1, |rng| {
         let mut test = Fixture::new(rng);
         test.admit(profiles(0..1, 1));
         let (filters, viewer) = (parse(&[json!({"kinds": [0]})]), Viewer::of_everything().into());
@@ -467,7 +467,7 @@ fn profile_found_if_replaced_before_the_first_slice() {
 /// is never exceeded.
 #[test]
 fn profiles_found_if_replaced_between_slices() {
-    run_seeds("profiles_found_if_replaced_between_slices", 20, |rng| {
+    for_seeds(20, |rng| {
         let limit = rng.random::<bool>().then_some(60);
         let mut filter = json!({"kinds": [0]});
         filter["limit"] = limit.map_or(100_000, |limit| limit).into();
@@ -496,7 +496,7 @@ fn profiles_found_if_replaced_between_slices() {
 /// of their ids, with any limit.
 #[test]
 fn a_dense_second_is_in_order() {
-    run_seeds("a_dense_second_is_in_order", 2, |rng| {
+    for_seeds(2, |rng| {
         let mut test = Fixture::new(rng);
         let shape = Shape { seconds: 1, authors: 3 };
         for _ in 0..10 {

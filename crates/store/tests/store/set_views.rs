@@ -10,7 +10,7 @@ use serde_json::Value;
 use zeolite_proto::{EventId, Filter, Timestamp};
 use zeolite_reconcile::{Bound, Edge, Set, Sum};
 use zeolite_store::{Durability, Options, Store, open};
-use zeolite_testkit::Factory;
+use zeolite_testkit::{Factory, temp_dir};
 
 const NOW: u64 = 2_000_000_000;
 const BATCHES: u64 = 1_500;
@@ -70,7 +70,7 @@ fn views_are_of_one_moment() {
     let mut factory = Factory::unsigned(1);
     let batches: Vec<_> = (0..BATCHES).map(|at| batch(at, &mut factory)).collect();
     let parts = parts(&batches);
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = temp_dir();
     let options = Options {
         head_events_max: 120,
         flush_keys_min: 50,

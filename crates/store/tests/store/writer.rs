@@ -12,7 +12,7 @@ use zeolite_store::{
     Durability, Exempt, Options, Removal, Store, WriteObserver, Writer, WriterError, event_bytes,
 };
 use zeolite_testkit::{
-    Factory, OracleOutcome, OracleStore, Scheduler, TestRng, Universe, id_of, run_seeds,
+    Factory, OracleOutcome, OracleStore, Scheduler, TestRng, Universe, for_seeds, id_of, temp_dir,
 };
 
 use crate::test_store::{TestStore, all_of, event, in_oracle_terms, verified};
@@ -68,7 +68,7 @@ struct TestWriter {
 
 impl TestWriter {
     fn new(options: Options) -> Self {
-        let dir = TempDir::new().expect("a temporary directory");
+        let dir = temp_dir();
         Self::open(dir, options, Arc::default())
     }
 
@@ -183,7 +183,7 @@ impl Model {
 
 #[test]
 fn random_writes_equal_the_oracle() {
-    run_seeds("random_writes_equal_the_oracle", 12, |rng| {
+    for_seeds(12, |rng| {
         let seed = rng.random();
         let mut model = Model {
             oracle: OracleStore::new(&[Universe::OWN_URL]),

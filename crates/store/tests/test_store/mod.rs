@@ -13,7 +13,7 @@ use zeolite_store::{
     Admitted, Admitter, ArchiveCause, ArchivePart, ArchiveWalk, Committer, Options, PendingBatch,
     Scan, ScanOptions, ScanState, SliceBudget, Store, count, open,
 };
-use zeolite_testkit::{OracleOutcome, Universe};
+use zeolite_testkit::{OracleOutcome, Universe, temp_dir};
 
 /// The one event that this JSON spells.
 pub(crate) fn event(json: &Value) -> Event {
@@ -35,7 +35,7 @@ pub(crate) struct TestStore {
 
 impl TestStore {
     pub(crate) fn new(options: Options) -> Self {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = temp_dir();
         let options = Options { own_urls: vec![Universe::OWN_URL.to_owned()], ..options };
         let open = Some(open(dir.path(), options.clone()).expect("a new store"));
         Self { dir, options, open, pending: VecDeque::new() }

@@ -32,7 +32,7 @@ pub(super) struct Programs {
 
 impl Programs {
     pub(super) fn build(relay: &'static str) -> Self {
-        let built = tempfile::tempdir().expect("a directory can be made");
+        let built = crate::temp_dir();
         for (name, source, flags) in [
             ("machine.so", include_str!("machine.c"), &["-shared", "-fPIC", "-ldl"][..]),
             ("policy", include_str!("policy.c"), &[]),

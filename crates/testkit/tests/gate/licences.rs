@@ -1,11 +1,10 @@
 //! The licences of all dependencies, those of tests and build scripts too.
 
 use std::collections::BTreeSet;
-use std::env;
 use std::process::Command;
 
 use spdx::{Expression, ParseMode};
-use zeolite_testkit::CommandOutput;
+use zeolite_testkit::{CommandOutput, scaled};
 
 use crate::ROOT;
 
@@ -50,8 +49,8 @@ fn every_dependency_has_an_allowed_licence() {
     let mut tree = Command::new(env!("CARGO"));
     tree.current_dir(ROOT).args(["tree", "--workspace", "--all-features", "--locked"]);
     tree.args(["--prefix=none", "--color=never", "--format={p}|{l}|"]);
-    // The crates of other platforms must be downloaded first, so a run without a network omits them.
-    if env::var_os("CI").is_some_and(|value| !value.is_empty()) {
+    // The crates of other platforms must be downloaded first, so only a full run includes them.
+    if scaled(100) >= 100 {
         tree.arg("--target=all");
     }
     let listed = CommandOutput::of(&mut tree);

@@ -5,6 +5,7 @@
 
 mod hidden_tests;
 mod licences;
+mod seeds;
 mod skips;
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");

@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use zeolite_testkit::{TestDir, TestRng, eventually, run_seeds};
+use zeolite_testkit::{TestDir, TestRng, eventually, for_seeds, scaled};
 
 use super::view::View;
 use super::{PRIVATE, join, leave, people};
 use crate::nats::Nats;
 use crate::{Cluster, test_dir};
 
-const ROUNDS: usize = 60;
 const REQUESTS_PER_ROUND: usize = 8;
 
 /// A round is about so many people, one of whom is new. So no later round covers up a loss.
@@ -27,6 +26,10 @@ const ROLE: &str = "helper";
 
 /// The nodes sign what has changed within two seconds.
 const REST: Duration = Duration::from_secs(3);
+
+fn rounds() -> usize {
+    10 + scaled(50) as usize
+}
 
 /// The numbers are people.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -146,7 +149,7 @@ impl History {
     fn assert_in_force(&self, view: &View) {
         let mut people = people();
         let mut judged = 0;
-        for person in 0..ROUNDS + PEOPLE_PER_ROUND {
+        for person in 0..rounds() + PEOPLE_PER_ROUND {
             let about = [Request::Join, Request::Leave, Request::Ban, Request::Assign];
             let about = about.map(|request| request(person));
             let attempts = Vec::from_iter(self.0.iter().filter(|it| about.contains(&it.request)));
@@ -193,9 +196,10 @@ fn race(cluster: &mut Cluster, rng: &mut TestRng) -> History {
         url: cluster[node].url.clone(),
         store: cluster.dir.path(&node.to_string()).display().to_string(),
     });
-    let revocation_round = rng.random_range(ROUNDS / 4..ROUNDS / 2);
+    let rounds = rounds();
+    let revocation_round = rng.random_range(rounds / 4..rounds / 2);
     let mut history = History(Vec::new());
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let mut requests: Vec<_> =
             (0..REQUESTS_PER_ROUND).map(|_| Request::draw(rng, round)).collect();
         if round >= revocation_round && history.acknowledged(Request::Revoke).is_none() {
@@ -243,14 +247,12 @@ fn assert_race_ends_equal(nats: Option<&Nats>, rng: &mut TestRng) {
 
 #[test]
 fn racing_requests_and_kills_end_with_equal_members_and_signed_lists() {
-    run_seeds("racing_requests_and_kills_end_with_equal_members_and_signed_lists", 1, |rng| {
-        assert_race_ends_equal(None, rng)
-    });
+    for_seeds(1, |rng| assert_race_ends_equal(None, rng));
 }
 
 #[test]
 fn race_ends_equal_with_nats() {
-    run_seeds("race_ends_equal_with_nats", 1, |rng| {
+    for_seeds(1, |rng| {
         let Some(nats) = Nats::started() else { return };
         assert_race_ends_equal(Some(&nats), rng);
     });

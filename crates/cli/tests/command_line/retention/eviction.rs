@@ -1,7 +1,7 @@
 //! What a running relay with a size limit promises: floods cost little, and it never stays full.
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, ids_of, now};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, ids_of, now, scaled};
 
 use super::DAY;
 use crate::support::test_dir;
@@ -75,7 +75,7 @@ fn backdated_flood_leaves_half_of_the_history_across_a_kill() {
     dir.write_lines("history", &history);
     dir.ok("import history --db db");
     let flood = flood(&json!([]), |at| now() - at * 7_919 % (20 * DAY));
-    for part in flood.chunks(20) {
+    for part in flood.chunks(flood.len().div_ceil(scaled(13) as usize)) {
         let relay = dir.serve(&format!("db {LIMIT}"));
         eventually("the relay has run a pass", || dir.path("db/eviction.json").exists());
         offer(&relay, part);

@@ -149,15 +149,17 @@ fn summary_reports_an_inbox_that_refuses_replies_but_not_one_that_refuses_messag
 
 #[test]
 fn summary_of_a_failed_restore_gives_the_cause_once() {
-    let check = |flags| {
-        let (verdict, rest) = summary(Fault::RefusesAll, 3, flags);
+    // Each kind that is asked for adds rejected requests, so only a full run asks for all.
+    let filter = if zeolite_testkit::scaled(100) < 100 { r#"--filter {"kinds":[1]}"# } else { "" };
+    let check = |flag: &str| {
+        let (verdict, rest) = summary(Fault::RefusesAll, 3, &format!("--restore {filter} {flag}"));
         assert_eq!(verdict, "incomplete");
         assert_eq!(rest.matches("not today").count(), 1, "{rest}");
     };
     // Each run spends most of its time pausing between rejected requests.
     std::thread::scope(|scope| {
-        scope.spawn(|| check("--restore"));
-        check("--restore --verbose");
+        scope.spawn(|| check(""));
+        check("--verbose");
     });
 }
 

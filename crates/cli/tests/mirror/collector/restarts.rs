@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use rand::RngExt;
-use zeolite_testkit::{BASE, eventually, ids_of, run_seeds};
+use zeolite_testkit::{BASE, eventually, for_seeds, ids_of, scaled};
 
 use crate::collector::people::{ALICE, BOB, People};
 use crate::collector::runs::{Collector, entry};
@@ -77,7 +77,8 @@ fn one_more_follow_between_runs_reads_only_that_person() {
 #[test]
 fn kills_at_any_moment_leave_the_same_final_set() {
     let mut people = People::new();
-    let mut events = [people.notes(ALICE, 1200), people.notes(BOB, 1200)].concat();
+    let kills = scaled(8).max(2) as usize;
+    let mut events = [ALICE, BOB].map(|person| people.notes(person, 150 * kills)).concat();
     let homes = [Upstream::start(), Upstream::start(), Upstream::without_negentropy()];
     for (at, home) in homes.iter().enumerate() {
         // Each has a third, and all have every seventh.
@@ -93,9 +94,9 @@ fn kills_at_any_moment_leave_the_same_final_set() {
     events.extend(lists);
     let flags = format!("{} --follows", people.alice_from(&index.url));
     let served = || homes.iter().map(|home| home.seen().served.len()).sum::<usize>();
-    run_seeds("kills_at_any_moment_leave_the_same_final_set", 1, |rng| {
+    for_seeds(1, |rng| {
         let collector = Collector::new();
-        for _ in 0..8 {
+        for _ in 0..kills {
             let enough = served() + rng.random_range(0..400);
             let mut command = collector.0.command(&format!("--db db --once {flags}"));
             let mut child = command.stderr(Stdio::null()).spawn().expect("the program runs");

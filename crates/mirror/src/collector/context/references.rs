@@ -93,7 +93,7 @@ mod tests {
     use rand::seq::IndexedRandom;
     use serde_json::{Value, json};
     use zeolite_proto::EventParser;
-    use zeolite_testkit::{Factory, run_seeds};
+    use zeolite_testkit::{Factory, for_seeds};
 
     use super::*;
 
@@ -138,7 +138,7 @@ mod tests {
         let article = format!("30023:{}:d", hex(1));
         let long = "x".repeat(URL_BYTES_MAX + 1);
         let words = ["e", "q", "a", "p", "", "root", "mention", &hex(1), &article, &long];
-        run_seeds("any_tags_give_bounded_references", 20, |rng| {
+        for_seeds(20, |rng| {
             let mut tags = Vec::new();
             for _ in 0..rng.random_range(0..2000) {
                 let length = rng.random_range(1..6);

@@ -1,6 +1,6 @@
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use zeolite_testkit::run_seeds;
+use zeolite_testkit::for_seeds;
 
 use super::*;
 use crate::collector::lists::LIST_URLS_MAX;
@@ -157,45 +157,31 @@ fn former_relay_is_asked_until_it_was_read_and_is_neither_a_source_nor_restored(
 
 #[test]
 fn any_lists_give_bounded_hosts_no_forbidden_wants_and_a_place_for_everybody() {
-    run_seeds(
-        "any_lists_give_bounded_hosts_no_forbidden_wants_and_a_place_for_everybody",
-        30,
-        |rng| {
-            let schemes = ["wss://", "ws://", "", " https://", "ftp://"];
-            let hosts = [
-                "a.example.org",
-                "A.example.org:444",
-                "b.example.org.",
-                "localhost",
-                "[::1]",
-                "",
-                "é",
-            ];
-            let mut lists = Lists { people: [PubKey([0; 32])].into(), ..Lists::default() };
-            for person in 0..20 {
-                let mut own = PersonLists::default();
-                for _ in 0..rng.random_range(0..LIST_URLS_MAX) {
-                    let scheme = schemes.choose(rng).expect("a scheme");
-                    let host = hosts.choose(rng).expect("a host");
-                    own.write.push(format!("{scheme}{host}/{}", rng.random_range(0..30)));
-                }
-                lists.everybody.insert(PubKey([person; 32]), own);
+    for_seeds(30, |rng| {
+        let schemes = ["wss://", "ws://", "", " https://", "ftp://"];
+        let hosts =
+            ["a.example.org", "A.example.org:444", "b.example.org.", "localhost", "[::1]", "", "é"];
+        let mut lists = Lists { people: [PubKey([0; 32])].into(), ..Lists::default() };
+        for person in 0..20 {
+            let mut own = PersonLists::default();
+            for _ in 0..rng.random_range(0..LIST_URLS_MAX) {
+                let scheme = schemes.choose(rng).expect("a scheme");
+                let host = hosts.choose(rng).expect("a host");
+                own.write.push(format!("{scheme}{host}/{}", rng.random_range(0..30)));
             }
-            let plan = plan(&settings(), &lists, &Known::default());
-            let mut urls_of_host: HashMap<String, usize> = HashMap::new();
-            for route in plan.routes.values().filter(|route| !route.wants.is_empty()) {
-                assert!(
-                    route.forbidden.is_none() && check_url(&route.address).is_ok(),
-                    "{route:?}"
-                );
-                *urls_of_host.entry(host_key(&route.address)).or_default() += 1;
-            }
-            assert!(urls_of_host.values().all(|urls| *urls <= HOST_URLS_MAX), "{urls_of_host:?}");
-            for (person, sources) in &plan.sources {
-                let is_planned = |url: &Url| plan.routes.contains_key(url);
-                assert!(sources.relays.iter().all(is_planned), "{person}: {sources:?}");
-            }
-            assert!(lists.everybody.keys().all(|it| !asked(&plan, Topic::Events, *it).is_empty()));
-        },
-    );
+            lists.everybody.insert(PubKey([person; 32]), own);
+        }
+        let plan = plan(&settings(), &lists, &Known::default());
+        let mut urls_of_host: HashMap<String, usize> = HashMap::new();
+        for route in plan.routes.values().filter(|route| !route.wants.is_empty()) {
+            assert!(route.forbidden.is_none() && check_url(&route.address).is_ok(), "{route:?}");
+            *urls_of_host.entry(host_key(&route.address)).or_default() += 1;
+        }
+        assert!(urls_of_host.values().all(|urls| *urls <= HOST_URLS_MAX), "{urls_of_host:?}");
+        for (person, sources) in &plan.sources {
+            let is_planned = |url: &Url| plan.routes.contains_key(url);
+            assert!(sources.relays.iter().all(is_planned), "{person}: {sources:?}");
+        }
+        assert!(lists.everybody.keys().all(|it| !asked(&plan, Topic::Events, *it).is_empty()));
+    });
 }

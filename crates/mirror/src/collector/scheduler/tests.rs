@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use rand::RngExt;
 use zeolite_client::DialFailure;
-use zeolite_testkit::{TestRng, run_seeds};
+use zeolite_testkit::{TestRng, for_seeds, scaled};
 
 use super::*;
 use crate::collector::lists::PersonLists;
@@ -199,9 +199,9 @@ fn authors(filters: &[Filter]) -> impl Iterator<Item = PubKey> {
 }
 
 #[test]
-fn one_run_reads_each_of_5000_relays_once_and_the_next_spares_the_dead() {
-    run_seeds("one_run_reads_each_of_5000_relays_once_and_the_next_spares_the_dead", 1, |rng| {
-        let mut world = World::new(2000, 5000, true, rng);
+fn one_run_reads_each_of_many_relays_once_and_the_next_spares_the_dead() {
+    for_seeds(1, |rng| {
+        let mut world = World::new(scaled(2000) as _, scaled(5000) as _, true, rng);
         // The named person's relays are called at each start, and one must answer.
         for url in &world.lists.everybody[&person(0)].write {
             world.dead.remove(url);
@@ -228,7 +228,7 @@ fn one_run_reads_each_of_5000_relays_once_and_the_next_spares_the_dead() {
 
 #[test]
 fn living_relays_take_turns_all_day_while_dead_ones_are_called_ever_less() {
-    run_seeds("living_relays_take_turns_all_day_while_dead_ones_are_called_ever_less", 2, |rng| {
+    for_seeds(2, |rng| {
         let mut world = World::new(20, 40, false, rng);
         world.room.sockets = 8;
         world.run(24 * HOUR);
@@ -248,7 +248,7 @@ fn living_relays_take_turns_all_day_while_dead_ones_are_called_ever_less() {
 
 #[test]
 fn everybody_is_live_on_two_living_relays_also_after_one_dies() {
-    run_seeds("everybody_is_live_on_two_living_relays_also_after_one_dies", 10, |rng| {
+    for_seeds(10, |rng| {
         let mut world = World::new(30, 20, false, rng);
         for _ in 0..2 {
             world.run(300 * SECOND);
@@ -275,7 +275,7 @@ fn everybody_is_live_on_two_living_relays_also_after_one_dies() {
 
 #[test]
 fn one_more_follow_is_all_that_a_relay_in_rotation_is_asked_for() {
-    run_seeds("one_more_follow_is_all_that_a_relay_in_rotation_is_asked_for", 5, |rng| {
+    for_seeds(5, |rng| {
         let mut world = World::new(30, 10, false, rng);
         world.dead.clear();
         // Two sockets leave none for a live relay beside the indexer.
@@ -294,7 +294,7 @@ fn one_more_follow_is_all_that_a_relay_in_rotation_is_asked_for() {
 
 #[test]
 fn run_fails_if_nobody_answers_or_an_answering_relay_is_lost() {
-    run_seeds("run_fails_if_nobody_answers_or_an_answering_relay_is_lost", 1, |rng| {
+    for_seeds(1, |rng| {
         let mut world = World::new(1, 1, true, rng);
         world.dead = [INDEXER.to_owned(), url(0)].into();
         world.run(HOUR);
@@ -312,7 +312,7 @@ fn run_fails_if_nobody_answers_or_an_answering_relay_is_lost() {
 
 #[test]
 fn each_round_of_a_restore_follows_a_new_reading_of_all_relays() {
-    run_seeds("each_round_of_a_restore_follows_a_new_reading_of_all_relays", 5, |rng| {
+    for_seeds(5, |rng| {
         let mut world = World::new(1, 4, false, rng);
         world.scheduler.settings.restore = true;
         world.dead.clear();

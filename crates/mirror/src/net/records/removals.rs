@@ -62,14 +62,14 @@ fn parse(text: &[u8]) -> Vec<Span> {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
     use crate::net::records::DIR;
 
     #[test]
     fn every_noted_time_is_read_back_wherever_the_reader_begins() {
-        run_seeds("every_noted_time_is_read_back_wherever_the_reader_begins", 20, |rng| {
+        for_seeds(20, |rng| {
             let store = tempfile::tempdir().expect("a directory");
             let dir = store.path().join(DIR);
             fs::create_dir(&dir).expect("a directory");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Cause, Direction, End, Mode, Settings, Side};
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds, for_seeds_including};
 
 use super::{KINDS, describe, missing};
 use crate::simulator::{Simulator, WALL};
@@ -27,7 +27,7 @@ fn keep_busy(simulator: &mut Simulator<'_>, side: Side) {
 #[test]
 fn repeat_costs_what_has_changed_and_finds_backdated_events() {
     let events = history(10_000, 10, &KINDS);
-    let world = |rng: &mut TestRng| {
+    for_seeds_including(&[2_125_341_498], 8, |rng| {
         let dir = *[Direction::Down, Direction::Up, Direction::Both].choose(rng).expect("three");
         let mut settings = Settings { dir, once: rng.random(), ..Settings::default() };
         if rng.random() {
@@ -75,29 +75,38 @@ fn repeat_costs_what_has_changed_and_finds_backdated_events() {
         // The ids of the whole set take 640,000 bytes.
         let neg_bytes = simulator.upstream.neg_bytes - neg_bytes;
         assert!(neg_bytes < 64_000, "{neg_bytes} bytes: {trace}");
-    };
-    world(&mut TestRng::seed_from_u64(2_125_341_498));
-    run_seeds("repeat_costs_what_has_changed_and_finds_backdated_events", 8, world);
-}
-
-#[test]
-fn private_events_that_keep_arriving_at_two_relays_are_no_failure() {
-    run_seeds("private_events_that_keep_arriving_at_two_relays_are_no_failure", 4, |rng| {
-        let settings = Settings { dir: Direction::Both, ..once() };
-        let relays = [(); 2].map(|()| Profile::Strfry.behaviour());
-        let mut simulator = Simulator::between_relays(settings, relays, rng);
-        history(100, 10, &[1]).iter().for_each(|event| _ = simulator.upstream.store.publish(event));
-        keep_busy(&mut simulator, Side::From);
-        keep_busy(&mut simulator, Side::Into);
-        assert_eq!(simulator.end(), End::Converged, "{}", describe(&simulator));
-        // The first sight of a difference, the deletions, and one pass.
-        assert_eq!(simulator.counts().reconciliations, 3, "{}", describe(&simulator));
     });
 }
 
 #[test]
+fn private_events_that_keep_arriving_at_two_relays_are_no_failure() {
+    let events = history(100, 10, &[1]);
+    for shared in [&[], &events[99..]] {
+        for_seeds_including(&[890_692_078], 4, |rng| {
+            let settings = Settings { dir: Direction::Both, ..once() };
+            let relays = [(); 2].map(|()| Profile::Strfry.behaviour());
+            let mut simulator = Simulator::between_relays(settings, relays, rng);
+            events.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+            let into = simulator.into.as_mut().expect("a second relay");
+            shared.iter().for_each(|event| _ = into.store.publish(event));
+            keep_busy(&mut simulator, Side::From);
+            keep_busy(&mut simulator, Side::Into);
+            assert_eq!(simulator.end(), End::Converged, "{}", describe(&simulator));
+            let into = simulator.into.as_ref().expect("a second relay");
+            assert!(events.iter().all(|event| into.store.get(&event.id()).is_some()));
+            // A set whose oldest event arrives while it is checked looks truncated, and is paginated.
+            let is_paginated =
+                shared.is_empty() && simulator.machine.progress().method == Some("req");
+            // The first sight of a difference, the deletions, and one pass.
+            let expected = if is_paginated { 1 } else { 3 };
+            assert_eq!(simulator.counts().reconciliations, expected, "{}", describe(&simulator));
+        });
+    }
+}
+
+#[test]
 fn profiles_that_keep_being_replaced_are_no_storage_failure() {
-    run_seeds("profiles_that_keep_being_replaced_are_no_storage_failure", 40, |rng| {
+    for_seeds(40, |rng| {
         let settings = Settings { dir: Direction::Both, ..once() };
         let mut simulator = mirror(settings, Behaviour::default(), &history(50, 10, &[1]), rng);
         let mut factory = Factory::unsigned(1);
@@ -140,7 +149,7 @@ fn live_mirror_sends_again_once_a_limit_is_raised_and_after_every_wipe() {
 #[test]
 fn audit_copies_what_a_store_or_a_second_relay_no_longer_rejects() {
     let events = history(200, 10, &[1]);
-    run_seeds("audit_copies_what_a_store_or_a_second_relay_no_longer_rejects", 8, |rng| {
+    for_seeds(8, |rng| {
         let mut simulator = match rng.random() {
             true => Simulator::between_relays(Settings::default(), Default::default(), rng),
             false => Simulator::new(Settings::default(), Behaviour::default(), rng),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Settings, Side, UpstreamState};
 use zeolite_proto::Filter;
-use zeolite_testkit::{Factory, TestRng, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds_including};
 
 use super::{describe, draw_behaviour, draw_events, draw_settings};
 use crate::simulator::{Simulator, WALL};
@@ -52,7 +52,7 @@ fn check_arrival(simulator: &mut Simulator<'_>, from: Side) -> bool {
 fn new_events_arrive_while_a_mirror_says_live() {
     let mut worlds = 0;
     let mut arrivals = 0;
-    run_seeds("new_events_arrive_while_a_mirror_says_live", 150, |rng| {
+    for_seeds_including(&super::REGRESSIONS, 150, |rng| {
         let mut events = draw_events(rng);
         events.truncate(60);
         let mut behaviour = draw_behaviour(&events, rng);

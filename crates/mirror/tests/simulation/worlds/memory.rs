@@ -5,7 +5,7 @@ use std::time::Duration;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Settings};
-use zeolite_testkit::{TestRng, run_seeds};
+use zeolite_testkit::{TestRng, for_seeds_including};
 
 use super::{describe, draw_events, draw_negentropy, draw_settings, missing};
 use crate::store::Store;
@@ -25,7 +25,7 @@ enum Change {
 /// The upstream has no fault that could excuse a missing event.
 #[test]
 fn run_after_a_change_of_the_upstream_is_complete() {
-    run_seeds("run_after_a_change_of_the_upstream_is_complete", 100, |rng| {
+    for_seeds_including(&super::REGRESSIONS, 100, |rng| {
         let mut events = draw_events(rng);
         events.truncate(100);
         let settings = Settings {

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use rand::RngExt;
 use rand::seq::{IndexedRandom, SliceRandom};
-use zeolite_testkit::{TestRng, run_seeds};
+use zeolite_testkit::{TestRng, for_seeds};
 
 use super::*;
 use crate::parse::EventParser;
@@ -76,7 +76,7 @@ fn is_read_equally(text: &str) -> bool {
 
 #[test]
 fn requests_equal_those_of_the_general_parser() {
-    run_seeds("requests_equal_those_of_the_general_parser", 300, |rng| {
+    for_seeds(300, |rng| {
         let text = request(rng);
         assert!(is_read_equally(&text), "{text}");
         for _ in 0..100 {
@@ -96,7 +96,7 @@ fn request_without_filters_or_with_too_many_is_not_read() {
 
 #[test]
 fn hashes_are_sorted_and_distinct() {
-    run_seeds("hashes_are_sorted_and_distinct", 300, |rng| {
+    for_seeds(300, |rng| {
         let count = rng.random_range(0..600) >> rng.random_range(0..8);
         let hashes: Vec<_> = (0..count).map(|_| hash(rng)).collect();
         let expected: BTreeSet<_> = hashes.iter().copied().collect();

@@ -2,7 +2,7 @@
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use zeolite_testkit::run_seeds;
+use zeolite_testkit::for_seeds;
 
 use super::*;
 
@@ -98,7 +98,7 @@ fn log_directives_leave_the_log_on() {
     ] {
         assert_eq!(read(&format!("log = '{typed}'")).config.log, meant);
     }
-    run_seeds("log_directives_leave_the_log_on", 200, |rng| {
+    for_seeds(200, |rng| {
         let word: String = (0..rng.random_range(6..9))
             .map(|_| *['d', 'e', 'b', 'g', 'w', 'a', 'r', 'n'].choose(rng).unwrap())
             .collect();

@@ -3,7 +3,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use rand::RngExt;
 use rand::seq::SliceRandom;
-use zeolite_testkit::{TestRng, run_seeds};
+use zeolite_testkit::{TestRng, for_seeds, temp_dir};
 
 use super::ledger::{AsText, ClaimId, ClaimState, ClaimTerms};
 use super::*;
@@ -55,13 +55,13 @@ fn open(dir: &Path) -> anyhow::Result<Invitations> {
 
 #[test]
 fn nodes_agree_whatever_the_order_of_changes_and_after_a_restart() {
-    run_seeds("nodes_agree_whatever_the_order_of_changes", 30, |rng| {
+    for_seeds(30, |rng| {
         let mut changes = random_changes(rng);
         let mut expected = Ledger::default();
         changes.iter().for_each(|change| _ = expected.apply(change));
         changes.extend(changes.clone());
         changes.shuffle(rng);
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let node = open(dir.path()).unwrap();
         for some in changes.chunks(12) {
             node.turn().commit(some).unwrap();
@@ -80,8 +80,8 @@ fn nodes_agree_whatever_the_order_of_changes_and_after_a_restart() {
 
 #[test]
 fn file_that_is_cut_anywhere_opens_with_its_whole_lines_and_takes_more() {
-    run_seeds("file_that_is_cut_anywhere", 30, |rng| {
-        let dir = tempfile::tempdir().unwrap();
+    for_seeds(30, |rng| {
+        let dir = temp_dir();
         let path = dir.path().join(FILE);
         let changes = random_changes(rng);
         let before = open(dir.path()).unwrap();
@@ -120,8 +120,8 @@ fn harm(bytes: &[u8], rng: &mut TestRng) -> Option<Vec<u8>> {
 
 #[test]
 fn harm_to_the_file_gives_no_former_member_access_and_loses_no_change() {
-    run_seeds("harm_to_the_file", 100, |rng| {
-        let dir = tempfile::tempdir().unwrap();
+    for_seeds(100, |rng| {
+        let dir = temp_dir();
         let path = dir.path().join(FILE);
         let changes = random_changes(rng);
         let before = open(dir.path()).unwrap();
@@ -152,7 +152,7 @@ fn harm_to_the_file_gives_no_former_member_access_and_loses_no_change() {
 
 #[test]
 fn change_that_the_file_refuses_is_not_in_force_after_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join(FILE);
     let node = open(dir.path()).unwrap();
     let ledger = Ledger::default();
@@ -167,7 +167,7 @@ fn change_that_the_file_refuses_is_not_in_force_after_a_restart() {
 
 #[test]
 fn damaged_spare_copy_is_replaced_but_cannot_replace_the_file() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let path = dir.path().join(FILE);
     let spare_path = dir.path().join(spare::DIR).join(FILE);
     open(dir.path()).unwrap().turn().commit(&[Ledger::default().leave(key(1), 1)]).unwrap();
@@ -181,7 +181,7 @@ fn damaged_spare_copy_is_replaced_but_cannot_replace_the_file() {
 
 #[test]
 fn damaged_line_or_later_version_stops_the_start_and_shows_no_code() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     for (text, line) in [
         ("{\"version\":2}\n", "line 1 "),
         ("{\"version\":1}\r{\"delete\":\"1\"}\r", "line 1 "),
@@ -198,7 +198,7 @@ fn damaged_line_or_later_version_stops_the_start_and_shows_no_code() {
 
 #[test]
 fn join_that_cannot_be_written_is_not_in_force() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let node = open(&dir.path().join("gone")).unwrap();
     let turn = node.turn();
     let change = turn.ledger.join(key(1), "a", 1);

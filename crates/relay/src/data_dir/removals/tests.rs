@@ -3,7 +3,7 @@ use std::fs;
 use rand::RngExt;
 use rand::seq::SliceRandom;
 use zeolite_proto::{Event, EventParser};
-use zeolite_testkit::{Factory, run_seeds};
+use zeolite_testkit::{Factory, for_seeds, temp_dir};
 
 use super::*;
 
@@ -22,7 +22,7 @@ fn only_a_later_publication_undoes_a_removal() {
         (Arrival::Streamed(Timestamp(131)), true),
         (Arrival::Published, true),
     ] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let log = RemovalLog::open(dir.path()).unwrap();
         log.merge(log.removal_of(&[event.id()], 100_000));
         // The clock of this node is behind.
@@ -47,7 +47,7 @@ fn nodes_agree_whatever_the_order_of_entries_and_a_torn_file() {
     let events: Vec<_> = (0..20).map(|created_at| event(1, created_at)).collect();
     let removed =
         |log: &RemovalLog| Vec::from_iter(events.iter().map(|it| log.is_removed(it.view())));
-    run_seeds("nodes_agree_whatever_the_order_of_entries", 10, |rng| {
+    for_seeds(10, |rng| {
         let mut entries = Vec::new();
         for _ in 0..30 {
             let at_ms = rng.random_range(1..20) * 1000;
@@ -58,7 +58,7 @@ fn nodes_agree_whatever_the_order_of_entries_and_a_torn_file() {
                 _ => Entry::Republished { at_ms, ids },
             });
         }
-        let [here, there] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [here, there] = [(); 2].map(|()| temp_dir());
         let fill = |dir: &Path, entries: &[Entry]| {
             let log = RemovalLog::open(dir).unwrap();
             log.merge(entries.to_vec());

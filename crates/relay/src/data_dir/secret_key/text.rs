@@ -44,7 +44,7 @@ pub(super) fn find_key(text: &str) -> anyhow::Result<[u8; 32]> {
 mod tests {
     use rand::RngExt;
     use rand::seq::IndexedRandom;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -64,7 +64,7 @@ mod tests {
             "nostr:KEY",
             "hex: KEY\nagain: KEY",
         ];
-        run_seeds("the_key_is_found_among_labels_comments_and_public_keys", 300, |rng| {
+        for_seeds(300, |rng| {
             let random = PubKey(rng.random());
             let spellings = [(random.to_string(), random), (NSEC.to_owned(), HEX.parse().unwrap())];
             let (key, expected) = spellings.choose(rng).unwrap();

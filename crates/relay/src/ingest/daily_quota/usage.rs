@@ -113,7 +113,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn bytes_count_for_at_least_24_hours_and_at_most_30() {
-        run_seeds("bytes_count_for_at_least_24_hours_and_at_most_30", 20, |rng| {
+        for_seeds(20, |rng| {
             let mut usage = Usage::default();
             let mut stored: Vec<(u64, u64)> = Vec::new();
             let mut now = 1_700_000_000;

@@ -114,7 +114,7 @@ impl<K: Clone + Eq + Hash, T> Lanes<K, T> {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
-    use zeolite_testkit::run_seeds;
+    use zeolite_testkit::for_seeds;
 
     use super::*;
 
@@ -132,7 +132,7 @@ mod tests {
 
     #[test]
     fn items_of_each_sender_come_out_once_and_in_order() {
-        run_seeds("items_of_each_sender_come_out_once_and_in_order", 50, |rng| {
+        for_seeds(50, |rng| {
             let (mut lanes, mut chunks) = (Lanes::default(), Vec::new());
             let (mut pushed, mut finished) = ([0; 3], [0; 3]);
             for step in 0..5_000 {

@@ -3,7 +3,7 @@ use tempfile::TempDir;
 use zeolite_proto::{EventParser, Filter, SubId, Timestamp, Verified};
 use zeolite_session::{NegKey, SubKey};
 use zeolite_store::Options;
-use zeolite_testkit::Factory;
+use zeolite_testkit::{Factory, temp_dir};
 
 use super::*;
 use crate::config::{NegentropyConfig, QueryConfig};
@@ -20,7 +20,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let (store, mut admitter, _committer) =
             zeolite_store::open(dir.path(), Options::default()).unwrap();
         let (mut factory, mut parser) = (Factory::unsigned(1), EventParser::new());

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use zeolite_policy::Rules;
 use zeolite_proto::{EventParser, Verified};
 use zeolite_store::{Durability, Options};
-use zeolite_testkit::{Factory, OracleLimits, OracleStore, run_seeds};
+use zeolite_testkit::{Factory, OracleLimits, OracleStore, for_seeds, temp_dir};
 
 use super::*;
 use crate::config::LiveConfig;
@@ -18,8 +18,8 @@ const STAND_IN: u64 = 2;
 
 #[test]
 fn answer_is_that_of_a_store_with_all_events_however_it_is_sliced() {
-    run_seeds("answer_is_that_of_a_store_with_all_events_however_it_is_sliced", 20, |rng| {
-        let dir = tempfile::tempdir().unwrap();
+    for_seeds(20, |rng| {
+        let dir = temp_dir();
         let options = Options { durability: Durability::Fast, ..Options::default() };
         let (store, mut admitter, _committer) = zeolite_store::open(dir.path(), options).unwrap();
         let config = LiveConfig { ephemeral_keep_s: 300, ..LiveConfig::default() };

@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use zeolite_policy::RetentionRule;
 use zeolite_proto::{EventParser, Verified};
 use zeolite_store::{Durability, Options, Removal, Writer};
-use zeolite_testkit::{Factory, canonical_id, run_seeds};
+use zeolite_testkit::{Factory, canonical_id, for_seeds, temp_dir};
 
 use super::arrivals::Route;
 use super::walk::QUEUE_EVENTS_MAX;
@@ -44,7 +44,7 @@ impl Bounded {
     }
 
     fn with_rules(notes: u64, rules: Vec<RetentionRule>) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let mut factory = Factory::unsigned(1);
         let note = EventParser::new().parse(&factory.draft(0).content("no. 00000").json()).unwrap();
         let bytes_max = Some(notes * event_bytes(note.view()));
@@ -168,7 +168,7 @@ fn events_too_old_for_a_rule_that_arrive_during_a_pass_displace_nothing() {
 
 #[test]
 fn vanished_events_that_wait_for_their_removal_displace_nothing() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let retention = Retention { bytes_max: Some(1_000), ..Retention::default() };
     let options = Options { exempt: exempt(&retention), map_bytes: 1 << 30, ..Options::default() };
     let (store, mut admitter, mut committer) = zeolite_store::open(dir.path(), options).unwrap();
@@ -189,7 +189,7 @@ fn vanished_events_that_wait_for_their_removal_displace_nothing() {
 
 #[test]
 fn no_event_goes_before_an_older_one_whenever_that_arrives() {
-    run_seeds("no_event_goes_before_an_older_one_whenever_that_arrives", 4, |rng| {
+    for_seeds(4, |rng| {
         let mut store = Bounded::with_room_for(800);
         let seconds = [10, 100_000][rng.random_range(0..2)];
         let mut add_some = |store: &mut Bounded| {
@@ -217,7 +217,7 @@ fn no_event_goes_before_an_older_one_whenever_that_arrives() {
 
 #[test]
 fn result_does_not_depend_on_the_order_of_arrival_or_on_when_passes_run() {
-    run_seeds("result_does_not_depend_on_the_order_of_arrival", 4, |rng| {
+    for_seeds(4, |rng| {
         let mut dates: Vec<_> = (0..900).map(|at| OLD + at * 600).collect();
         let newest = dates[600..].to_vec();
         dates.shuffle(rng);

@@ -2,7 +2,7 @@ use rand::RngExt;
 use tantivy::Index;
 use tantivy::indexer::{AddOperation, SegmentWriter};
 use tantivy::tokenizer::{PreTokenizedString, RawTokenizer, Token};
-use zeolite_testkit::run_seeds;
+use zeolite_testkit::for_seeds;
 
 use super::*;
 use crate::index::schema::{Length, TOKENIZER, schema};
@@ -52,7 +52,7 @@ fn assert_same_files(entries: impl Iterator<Item = (String, Vec<u32>, u64)>) {
 fn files_are_the_same_as_from_tantivys_writer() {
     const PIECES: [&str; 10] = [" ", " the ", ",", "a", "bc", "defghij", "7", "я", "東", "🌋"];
 
-    run_seeds("files_are_the_same_as_from_tantivys_writer", 20, |rng| {
+    for_seeds(20, |rng| {
         assert_same_files((0..[1, 2, 300][rng.random_range(0..3)]).map(|_| {
             let pieces = if rng.random_ratio(1, 50) { 2_000 } else { 1 << rng.random_range(0..7) };
             let text = (1..pieces).map(|_| PIECES[rng.random_range(0..10)]).collect();

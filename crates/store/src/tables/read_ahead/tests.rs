@@ -5,7 +5,7 @@ use std::rc::Rc;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 use zeolite_proto::Seq;
-use zeolite_testkit::run_seeds;
+use zeolite_testkit::{for_seeds, temp_dir};
 
 use super::*;
 use crate::options::Options;
@@ -42,7 +42,7 @@ impl Disk {
 /// A log in which every tenth value is long, and the pages that each row needs. Rows that are written
 /// out of order scatter the pages, as reuse does.
 fn log(is_scattered: bool) -> (Disk, Subtree, Vec<Vec<u64>>) {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = temp_dir();
     let (env, tables) = open_writable(dir.path(), &Options::default()).expect("a store");
     let mut seqs: Vec<_> = (1..=ROWS).collect();
     if is_scattered {
@@ -117,7 +117,7 @@ fn batch_requests_the_pages_of_its_events_and_few_others() {
 #[test]
 fn corrupt_pages_end_no_walk_in_a_panic_or_a_loop() {
     let (sound, root, _) = log(true);
-    run_seeds("corrupt_pages_end_no_walk_in_a_panic_or_a_loop", 10, |rng| {
+    for_seeds(10, |rng| {
         let mut pages = Vec::clone(&sound.pages);
         for page in &mut pages {
             for _ in 0..rng.random_range(0..20) {

@@ -3,7 +3,7 @@ use std::time::Instant;
 use heed::PutFlags;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use zeolite_testkit::{empty_file, skip};
+use zeolite_testkit::{empty_file, skip, temp_dir};
 
 use super::*;
 use crate::options::{Durability, Options};
@@ -11,7 +11,7 @@ use crate::tables::env::open_writable;
 use crate::tables::seq_key;
 
 fn open(page_bytes: usize) -> (tempfile::TempDir, Env, Tables, Map) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     empty_file::create(dir.path(), page_bytes);
     let options = Options { durability: Durability::Fast, ..Options::default() };
     let (env, tables) = open_writable(dir.path(), &options).unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use zeolite_proto::{EventParser, Filter, Timestamp, Verified};
-use zeolite_testkit::{Factory, run_seeds};
+use zeolite_testkit::{Factory, for_seeds, temp_dir};
 
 use super::*;
 use crate::head::run::InRun;
@@ -25,7 +25,7 @@ struct World {
 impl World {
     fn new(options: Options) -> Self {
         let options = Options { durability: Durability::Fast, map_bytes: 1 << 28, ..options };
-        Self::open(tempfile::tempdir().unwrap(), options)
+        Self::open(temp_dir(), options)
     }
 
     fn open(dir: tempfile::TempDir, options: Options) -> Self {
@@ -192,7 +192,7 @@ fn newest_events_of_a_group_are_found_behind_removed_ones() {
 /// Drains, merges, purges and sweeps overlap, and restarts cut them short.
 #[test]
 fn idle_store_loses_all_dead_entries_and_then_writes_nothing() {
-    run_seeds("idle_store_loses_all_dead_entries_and_then_writes_nothing", 20, |rng| {
+    for_seeds(20, |rng| {
         let head_events_max = rng.random_range(100..3_000);
         let flush_keys_min = rng.random_range(10..500);
         let mut world =

@@ -1,7 +1,7 @@
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, TestRng, id_of, run_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds, id_of};
 
 use super::*;
 
@@ -156,7 +156,7 @@ fn database_layouts(events: &[Value]) -> Vec<String> {
 
 #[test]
 fn every_layout_gives_the_events_and_no_refusal() {
-    run_seeds("every_layout_gives_the_events_and_no_refusal", 60, |rng| {
+    for_seeds(60, |rng| {
         let events = events(rng);
         for text in json_layouts(&events).into_iter().chain(database_layouts(&events)) {
             assert_eq!(scan(&text), Outcome { ids: ids(&events), ..Outcome::default() }, "{text}");
@@ -166,7 +166,7 @@ fn every_layout_gives_the_events_and_no_refusal() {
 
 #[test]
 fn log_lines_cost_one_refusal_each_and_prefixes_none() {
-    run_seeds("log_lines_cost_one_refusal_each_and_prefixes_none", 400, |rng| {
+    for_seeds(400, |rng| {
         let events = events(rng);
         let mut log_lines = Vec::new();
         let mut text = String::new();
@@ -191,7 +191,7 @@ fn log_lines_cost_one_refusal_each_and_prefixes_none() {
 
 #[test]
 fn a_cut_event_costs_only_itself() {
-    run_seeds("a_cut_event_costs_only_itself", 400, |rng| {
+    for_seeds(400, |rng| {
         let mut events = events(rng);
         events.swap(1, 3);
         let write = *[pretty, Value::to_string].choose(rng).unwrap();
@@ -209,7 +209,7 @@ fn a_cut_event_costs_only_itself() {
 
 #[test]
 fn a_cut_array_gives_its_first_events_and_is_noticed() {
-    run_seeds("a_cut_array_gives_its_first_events_and_is_noticed", 200, |rng| {
+    for_seeds(200, |rng| {
         let events = events(rng);
         let strings: Value = events.iter().map(Value::to_string).collect();
         for value in [json!(events), json!({"events": events}), strings] {
@@ -226,7 +226,7 @@ fn a_cut_array_gives_its_first_events_and_is_noticed() {
 
 #[test]
 fn random_damage_loses_no_event_on_a_later_line() {
-    run_seeds("random_damage_loses_no_event_on_a_later_line", 40, |rng| {
+    for_seeds(40, |rng| {
         let events = events(rng);
         let last = Factory::unsigned(2).note(0, 9, "last");
         for text in json_layouts(&events).into_iter().chain(database_layouts(&events)) {

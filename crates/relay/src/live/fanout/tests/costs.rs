@@ -70,7 +70,7 @@ fn connection_with_long_lists_leaves_in_parts() {
 #[test]
 fn event_is_tokenised_once_for_all_searches() {
     for (words, is_replayed) in [(1, false), (7_000, true)] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = zeolite_testkit::temp_dir();
         let (store, mut admitter, _committer) =
             zeolite_store::open(dir.path(), Options::default()).unwrap();
         let mut context = QueryContext::new(&QueryConfig::default(), &store);

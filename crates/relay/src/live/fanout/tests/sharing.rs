@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use rand::RngExt;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
-use zeolite_testkit::run_seeds;
+use zeolite_testkit::for_seeds;
 use zeolite_websocket::{Opcode, push_frame};
 
 use super::*;
@@ -249,7 +249,7 @@ async fn writers_get_the_deferred_frames_after_the_senders_have_ended() {
 #[test]
 fn clients_get_the_same_bytes_however_writes_are_shared() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().unwrap();
-    run_seeds("clients_get_the_same_bytes_however_writes_are_shared", 30, |rng| {
+    for_seeds(30, |rng| {
         let mut audience = runtime.block_on(Audience::new(DELAY_MAX));
         let mut expected = vec![Vec::new(); MANY + 1];
         let mut received = expected.clone();

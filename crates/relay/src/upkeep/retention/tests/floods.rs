@@ -101,7 +101,7 @@ fn any_flood(rng: &mut TestRng) -> Traffic {
 
 #[test]
 fn flood_of_three_times_the_limit_leaves_half_of_the_history() {
-    run_seeds("flood_leaves_half_of_the_history", 12, |rng| {
+    for_seeds(12, |rng| {
         let days = [7, 20, 200][rng.random_range(0..3)];
         let mut store = Bounded::with_history(days, rng);
         let flood = any_flood(rng);
@@ -114,7 +114,7 @@ fn flood_of_three_times_the_limit_leaves_half_of_the_history() {
 
 #[test]
 fn backdated_flood_does_not_pass_for_days_of_traffic_as_its_oldest_part_is_evicted() {
-    run_seeds("backdated_flood_is_one_day", 1, |rng| {
+    for_seeds(1, |rng| {
         let mut store = Bounded::with_history(200, rng);
         let (keys, dates) = (Keys::HundredFresh, Dates::AcrossTheHistory);
         store.receive(Traffic { events: 3 * LIMIT, seconds: DAY, steps: 90, keys, dates }, rng);
@@ -124,7 +124,7 @@ fn backdated_flood_does_not_pass_for_days_of_traffic_as_its_oldest_part_is_evict
 
 #[test]
 fn later_floods_and_later_traffic_evict_the_remains_of_a_flood() {
-    run_seeds("later_floods_evict_the_remains", 2, |rng| {
+    for_seeds(2, |rng| {
         let mut store = Bounded::with_history(200, rng);
         let (keys, dates) = (Keys::AllFresh, Dates::Current);
         for _ in 0..4 {
@@ -141,7 +141,7 @@ fn later_floods_and_later_traffic_evict_the_remains_of_a_flood() {
 
 #[test]
 fn flood_from_one_key_spares_the_gift_wraps_that_arrive_with_it() {
-    run_seeds("flood_from_one_key_spares_gift_wraps", 1, |rng| {
+    for_seeds(1, |rng| {
         let mut store = Bounded::with_history(20, rng);
         let (keys, dates) = (Keys::OneFresh, Dates::Current);
         for number in 0..30 {
@@ -155,7 +155,7 @@ fn flood_from_one_key_spares_the_gift_wraps_that_arrive_with_it() {
 
 #[test]
 fn flood_of_deletion_requests_spares_the_gift_wraps_that_arrive_with_it() {
-    run_seeds("flood_of_requests_spares_gift_wraps", 1, |rng| {
+    for_seeds(1, |rng| {
         let mut store = Bounded::with_history(20, rng);
         for round in 0..30 {
             store.now += 60;
@@ -188,7 +188,7 @@ fn room_under_the_limit_readmits_evicted_notes_but_no_flood_of_requests() {
 
 #[test]
 fn steady_traffic_at_any_rate_is_never_taken_for_a_flood() {
-    run_seeds("steady_traffic_is_no_flood", 10, |rng| {
+    for_seeds(10, |rng| {
         let seconds = [600, 6 * HOUR, DAY, 2 * DAY, 5 * DAY, 90 * DAY][rng.random_range(0..6)];
         let keys = [Keys::Regulars, Keys::OneRegular, Keys::AllFresh][rng.random_range(0..3)];
         let dates = [Dates::Current, Dates::GiftWraps][rng.random_range(0..2)];
@@ -201,7 +201,7 @@ fn steady_traffic_at_any_rate_is_never_taken_for_a_flood() {
 
 #[test]
 fn catching_up_after_an_outage_is_no_flood_in_any_order() {
-    run_seeds("catching_up_is_no_flood", 8, |rng| {
+    for_seeds(8, |rng| {
         let days = [4, 30, 200][rng.random_range(0..3)];
         let missed = [LIMIT / 3, LIMIT / 2, LIMIT][rng.random_range(0..3)];
         let outage_s = days * DAY * missed / LIMIT;
@@ -232,7 +232,7 @@ fn catching_up_after_an_outage_is_no_flood_in_any_order() {
 
 #[test]
 fn flood_after_a_silence_leaves_half_of_the_history() {
-    run_seeds("flood_after_a_silence", 8, |rng| {
+    for_seeds(8, |rng| {
         let days = [20, 200][rng.random_range(0..2)];
         let mut store = Bounded::with_history(days, rng);
         store.now += days * DAY / 20;
@@ -245,7 +245,7 @@ fn flood_after_a_silence_leaves_half_of_the_history() {
 
 #[test]
 fn first_gift_wraps_of_a_flood_after_a_silence_do_not_make_its_keys_known() {
-    run_seeds("first_gift_wraps_of_a_flood_after_a_silence", 1, |rng| {
+    for_seeds(1, |rng| {
         let mut store = Bounded::with_history(20, rng);
         store.now += 2 * DAY;
         let now = store.now;
@@ -259,7 +259,7 @@ fn first_gift_wraps_of_a_flood_after_a_silence_do_not_make_its_keys_known() {
 
 #[test]
 fn backdated_flood_right_after_catching_up_leaves_half_of_the_history() {
-    run_seeds("flood_after_catching_up", 2, |rng| {
+    for_seeds(2, |rng| {
         let mut store = Bounded::with_room_for(LIMIT);
         store.route = Route::Network;
         for round in 0..12 {
@@ -286,7 +286,7 @@ fn backdated_flood_right_after_catching_up_leaves_half_of_the_history() {
 
 #[test]
 fn quiet_relay_keeps_the_gift_wraps_that_arrive_just_before_a_flood() {
-    run_seeds("gift_wraps_before_a_flood", 4, |rng| {
+    for_seeds(4, |rng| {
         let mut store = Bounded::with_history(20, rng);
         store.now += DAY;
         let now = store.now;
@@ -302,7 +302,7 @@ fn quiet_relay_keeps_the_gift_wraps_that_arrive_just_before_a_flood() {
 
 #[test]
 fn old_profiles_do_not_make_steady_traffic_look_like_a_flood() {
-    run_seeds("old_profiles_are_no_history", 1, |rng| {
+    for_seeds(1, |rng| {
         let kinds = vec!["0".parse().unwrap()];
         let rule = RetentionRule { kinds, age_s_max: Some(900 * DAY), ..RetentionRule::default() };
         let mut store = Bounded::with_rules(LIMIT, vec![rule]);
@@ -315,7 +315,7 @@ fn old_profiles_do_not_make_steady_traffic_look_like_a_flood() {
 
 #[test]
 fn surge_from_regulars_or_from_an_import_evicts_oldest_first() {
-    run_seeds("surge_evicts_oldest_first", 1, |rng| {
+    for_seeds(1, |rng| {
         let mut store = Bounded::with_history(20, rng);
         let (keys, dates) = (Keys::Regulars, Dates::Current);
         store.receive(Traffic { events: LIMIT / 2, seconds: HOUR, steps: 10, keys, dates }, rng);
@@ -332,7 +332,7 @@ fn surge_from_regulars_or_from_an_import_evicts_oldest_first() {
 
 #[test]
 fn traffic_that_stays_high_for_four_days_becomes_normal() {
-    run_seeds("high_traffic_becomes_normal", 1, |rng| {
+    for_seeds(1, |rng| {
         let mut store = Bounded::with_history(20, rng);
         let (keys, dates) = (Keys::AllFresh, Dates::Current);
         let days = Traffic { events: 4 * LIMIT, seconds: 2 * DAY, steps: 48, keys, dates };

@@ -15,7 +15,7 @@ fn author(number: u32) -> PubKey {
 
 /// Events by author and kind, each with a tag that names author 0. A third of them is in the head.
 fn store_of(events: &[(u32, u16)]) -> (tempfile::TempDir, Store) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = zeolite_testkit::temp_dir();
     let options = Options { durability: Durability::Fast, ..Options::default() };
     let (store, mut admitter, mut committer) = open(dir.path(), options).unwrap();
     let rng = &mut ChaCha8Rng::seed_from_u64(1);

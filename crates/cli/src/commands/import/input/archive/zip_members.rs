@@ -136,7 +136,7 @@ mod tests {
     use std::io::Write;
 
     use rand::RngExt;
-    use zeolite_testkit::{TestRng, run_seeds};
+    use zeolite_testkit::{TestRng, for_seeds};
     use zip::write::SimpleFileOptions;
     use zip::{CompressionMethod, ZipWriter};
 
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn joined_archives_with_equal_names_give_every_member_and_damage_hides_none() {
-        run_seeds("zip", 300, |rng| {
+        for_seeds(300, |rng| {
             let mut contents = Vec::new();
             let mut file = Vec::new();
             for _ in 0..rng.random_range(1..4) {
