@@ -8,6 +8,7 @@ use std::process::Command;
 use crate::support::{BENCH, Rig, assert_no_stores, assert_success, built};
 use zeolite_bench::collect::table::{Table, Verdict};
 use zeolite_bench::collect::{REAL, SIMULATED};
+use zeolite_testkit::scaled;
 
 fn bench(rig: &Rig, words: &str) -> Command {
     let mut command = Command::new(BENCH);
@@ -32,12 +33,18 @@ fn verdict(rig: &Rig, name: &str, measure: &str) -> Verdict {
 fn collector_finds_all_events_on_real_relays_also_after_kills() {
     let Some(mirror) = built("zeolite-mirror") else { return };
     let rig = Rig::new();
-    let mut command = bench(&rig, "collect 1000 --kills 3 --engine zeolite");
+    let kills = scaled(3);
+    let mut command = bench(&rig, &format!("collect 1000 --kills {kills} --engine zeolite"));
     // Two runs wait for silent relays. At full depth, this is the default timeout.
-    let timeout = format!("--timeout {}", zeolite_testkit::scaled(30).max(5));
+    let timeout = format!("--timeout {}", scaled(30).max(5));
     command.env("ZEOLITE_MIRROR_BIN", with_flags(&rig, &mirror, &timeout));
     assert_success(&command.output().unwrap());
-    for measure in ["reachable events found", "reachable events found after", "notes", "3 kills"] {
+    for measure in [
+        "reachable events found",
+        "reachable events found after",
+        "notes",
+        &format!("{kills} kills"),
+    ] {
         assert_eq!(verdict(&rig, REAL, measure), Verdict::Met, "{measure}");
     }
     for measure in ["25 follows on", "unread follows", "right exit codes"] {

@@ -1,6 +1,6 @@
 //! Events to order: any author, time, kind, tags, size and id prefix, signed or not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use k256::schnorr::SigningKey;
 use rand::{RngExt, SeedableRng};
@@ -19,14 +19,14 @@ pub type Ids = BTreeSet<String>;
 pub struct Factory {
     seed: u64,
     rng: TestRng,
-    keys: Vec<(SigningKey, String)>,
+    keys: BTreeMap<usize, (SigningKey, String)>,
     signs: bool,
 }
 
 impl Factory {
     /// A factory whose events carry real signatures, which take about 50 us each.
     pub fn new(seed: u64) -> Self {
-        Self { seed, rng: TestRng::seed_from_u64(seed), keys: Vec::new(), signs: true }
+        Self { seed, rng: TestRng::seed_from_u64(seed), keys: BTreeMap::new(), signs: true }
     }
 
     /// A factory whose events have the right id, and twice the id as signature, which no verifier
@@ -47,14 +47,13 @@ impl Factory {
     }
 
     fn key(&mut self, author: usize) -> &(SigningKey, String) {
-        while self.keys.len() <= author {
-            let label = format!("zeolite test key {} {}", self.seed, self.keys.len());
+        self.keys.entry(author).or_insert_with(|| {
+            let label = format!("zeolite test key {} {author}", self.seed);
             let secret = Sha256::digest(label.as_bytes());
             let key = SigningKey::from_slice(&secret).expect("a hash is below the group order");
             let pubkey = faster_hex::hex_string(&key.verifying_key().to_bytes());
-            self.keys.push((key, pubkey));
-        }
-        &self.keys[author]
+            (key, pubkey)
+        })
     }
 
     /// Starts an event of this author: kind 1, `created_at` [`BASE`], no tags, no content.

@@ -63,7 +63,7 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
         assert!(start.elapsed() < PATIENCE, "it never came to be: {what}");
         // A check that starts a process would otherwise take a core from what it waits for.
         let pause = 3 * asked.elapsed();
-        std::thread::sleep(pause.clamp(PAUSE_MIN, Duration::from_millis(150)));
+        std::thread::sleep(pause.clamp(PAUSE_MIN, Duration::from_millis(400)));
     }
 }
 

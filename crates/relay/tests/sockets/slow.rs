@@ -102,7 +102,7 @@ fn client_that_reads_slowly_is_not_taken_for_dead() {
     loop {
         let read = socket.read(&mut bytes).unwrap();
         tail.extend_from_slice(&bytes[..read]);
-        if tail.windows(7).any(|window| window == b"[\"EOSE\"") {
+        if String::from_utf8_lossy(&tail).contains("[\"EOSE\"") {
             break;
         }
         assert!(read > 0, "closed after {:?}", start.elapsed());
