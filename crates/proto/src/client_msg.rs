@@ -3,7 +3,8 @@
 use std::fmt;
 
 use serde::Deserialize;
-use serde::de::{Deserializer, Error, IgnoredAny, SeqAccess, Visitor};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::compact;
@@ -91,7 +92,8 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
             "COUNT" => ClientMsg::Count(sub_id(seq)?, filters(seq)?),
             "CLOSE" => ClientMsg::Close(sub_id(seq)?),
             "NEG-OPEN" => {
-                let (sub, filter) = (sub_id(seq)?, required(seq.next_element()?, "a filter")?);
+                let sub = sub_id(seq)?;
+                let filter = required(seq.next_element_seed(OneFilter)?, "a filter")?;
                 ClientMsg::NegOpen(sub, filter, required(seq.next_element()?, "a hex message")?)
             }
             "NEG-MSG" => {
@@ -102,6 +104,36 @@ impl<'de> Visitor<'de> for MessageVisitor<'_> {
         };
         while seq.next_element::<IgnoredAny>()?.is_some() {}
         Ok(msg)
+    }
+}
+
+/// The filter of a `NEG-OPEN`. NDK wraps it in an array, which strfry's releases accept.
+struct OneFilter;
+
+impl<'de> DeserializeSeed<'de> for OneFilter {
+    type Value = Filter;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+        from.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for OneFilter {
+    type Value = Filter;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a filter object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Self::Value, A::Error> {
+        Deserialize::deserialize(MapAccessDeserializer::new(map))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Self::Value, A::Error> {
+        match (seq.next_element()?, seq.next_element::<IgnoredAny>()?) {
+            (Some(filter), None) => Ok(filter),
+            _ => Err(A::Error::custom("NEG-OPEN takes exactly one filter")),
+        }
     }
 }
 

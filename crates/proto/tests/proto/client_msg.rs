@@ -159,7 +159,7 @@ fn broken_messages_are_blamed_on_what_they_name() {
         (
             r#"["NEG-OPEN","n",[],"61"]"#.into(),
             on_neg("n"),
-            "invalid: invalid type: sequence, expected a filter object",
+            "invalid: NEG-OPEN takes exactly one filter",
         ),
         (
             r#"["NEG-OPEN","n",{}]"#.into(),

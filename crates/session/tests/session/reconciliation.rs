@@ -98,11 +98,8 @@ fn broken_messages_end_a_reconciliation() {
             ),
             (
                 "several filters are none",
-                &[r#"["NEG-OPEN","n",[{}],"61"]"#],
-                &[concat!(
-                    r#"["NEG-ERR","n","invalid: invalid type: sequence, expected "#,
-                    r#"a filter object"]"#
-                )],
+                &[r#"["NEG-OPEN","n",[{},{}],"61"]"#],
+                &[r#"["NEG-ERR","n","invalid: NEG-OPEN takes exactly one filter"]"#],
             ),
             (
                 "no hex at all",

@@ -26,6 +26,10 @@ pub fn client_message(json: &str) -> Option<Value> {
         }
         ("CLOSE" | "NEG-CLOSE", [sub, ..]) => json!([verb, sub_id(sub)?]),
         ("NEG-OPEN", [sub, raw, hex, ..]) => {
+            let raw = match self::elements(raw).as_deref() {
+                Some([only]) => *only,
+                _ => *raw,
+            };
             json!([verb, sub_id(sub)?, filter(raw)?, string(hex)?])
         }
         ("NEG-MSG", [sub, hex, ..]) => json!([verb, sub_id(sub)?, string(hex)?]),
