@@ -126,7 +126,9 @@ pub fn advise(error: OpenError) -> anyhow::Error {
              the upgrade"
         }
         // The text has the advice, which a chain of errors would print twice.
-        OpenError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull => {
+        OpenError::Io { source, .. }
+            if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::Unsupported) =>
+        {
             return anyhow::Error::msg(error);
         }
         error if error.is_out_of_memory() => {

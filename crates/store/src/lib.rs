@@ -84,6 +84,7 @@ pub use self::scan::{Scan, ScanOptions, ScanState};
 pub use self::snapshot::Snapshot;
 pub use self::system::{create_private_dir, free_on_disk};
 pub use self::tables::env::{DATA_FILE, format_of};
+pub use self::tables::foreign::foreign_tables;
 pub use self::tables::meta::FORMAT_VERSION;
 pub use self::tables::removed::RemovedBlock;
 pub use self::tables::stored_bytes::event_bytes;
@@ -150,6 +151,7 @@ pub struct Store(Arc<Inner>);
 pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Committer), OpenError> {
     options.private_kinds.sort_unstable();
     options.private_kinds.dedup();
+    tables::foreign::refuse(dir)?;
     create_private_dir(dir).map_err(|source| OpenError::Io { path: dir.into(), source })?;
     let lock = Arc::new(WriterLock::take(dir)?);
     let opened = match open_writable(dir, &options) {

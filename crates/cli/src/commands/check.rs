@@ -5,6 +5,7 @@ use anyhow::Context;
 use indicatif::ProgressBar;
 use zeolite_store::{CheckProgress, CheckStep, OpenError, check_store};
 
+use super::store::foreign_tables;
 use super::{Exit, terminal};
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::{REPAIR_ADVICE, advise};
@@ -36,6 +37,9 @@ fn is_sound(config: &Config, bar: &ProgressBar) -> anyhow::Result<bool> {
     });
     bar.finish_and_clear();
     let check = check.map_err(advise).context("cannot read the store")?;
+    if let Some(note) = foreign_tables(config) {
+        terminal::say(note);
+    }
     let Some(report) = check.entries else {
         check.damaged_pages.iter().try_for_each(terminal::print)?;
         terminal::print(format_args!("{:>12} problems", printed + check.damaged_pages.len()))?;

@@ -16,7 +16,7 @@ use zeolite_store::{
     create_private_dir,
 };
 
-use super::store::ensure_exists;
+use super::store::{ensure_exists, foreign_tables};
 use super::{Exit, disk, in_use, terminal};
 use crate::args::OutArgs;
 
@@ -49,6 +49,11 @@ pub(crate) fn run(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
         terminal::complain(format_args!("{failure:#}; the new store has everything else"));
     }
     let (out, db) = (out.display(), config.db.display());
+    if let Some(note) = foreign_tables(config) {
+        terminal::say(note);
+        terminal::say(format_args!("{out} is a valid store without those tables, so keep {db}"));
+        return Ok(Exit::Findings);
+    }
     terminal::say(format_args!(
         "{out} is a valid store, with the members, bans, roles and key from {db}. Replace {db} \
          with it, or serve it with --db {out}"

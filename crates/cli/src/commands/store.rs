@@ -28,6 +28,19 @@ const LOG_SLICE: SliceBudget =
 /// Each stretch is shorter than the last.
 const REFRESHES_MAX: usize = 8;
 
+/// Describes the tables that another program keeps in the store's file, if there are any.
+pub(super) fn foreign_tables(config: &Config) -> Option<String> {
+    let names = zeolite_store::foreign_tables(&config.db);
+    (!names.is_empty()).then(|| {
+        format!(
+            "{DATA_FILE} also holds the tables of another program, such as strfry or nosfry: {}. \
+             zeolite does not serve, check or repair the events in them. To migrate those events, \
+             export them with that program; see docs/migration.md",
+            names.join(", ")
+        )
+    })
+}
+
 /// Fails if there is no store, which [`open_to_write`] would create.
 pub(crate) fn ensure_exists(config: &Config) -> anyhow::Result<()> {
     let is_missing = match std::fs::metadata(config.db.join(DATA_FILE)) {

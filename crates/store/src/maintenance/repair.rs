@@ -77,6 +77,7 @@ pub struct RepairSource {
 impl RepairSource {
     /// Fails if a process writes to the store.
     pub fn open(dir: &Path) -> Result<Self, RepairError> {
+        crate::tables::foreign::refuse(dir)?;
         let lock = WriterLock::take_existing(dir)?;
         let io = |source| RepairError::Io { path: dir.join(DATA_FILE), source };
         Ok(Self { source: Source::new(DataFile::open(dir).map_err(io)?), _lock: lock })

@@ -24,6 +24,7 @@ use crate::tables::page::Node;
 /// Passes each readable event to `give`, until that returns false. Returns true if the log is
 /// intact.
 pub fn salvage(dir: &Path, give: &mut dyn FnMut(EventRef<'_>) -> bool) -> io::Result<bool> {
+    crate::tables::foreign::refuse(dir).map_err(|error| io::Error::other(error.to_string()))?;
     let source = Source::new(DataFile::open(dir)?);
     let mut log = LogSalvage::new(&source);
     let mut give = |event: EventRef<'_>| match give(event) {

@@ -17,7 +17,7 @@ use std::path::Path;
 pub(crate) use self::walk::{KeyRange, WalkStep};
 use super::page::{HEADER_BYTES, LONG, Node, u16_at, u64_at};
 use super::read_ahead::{Pages, ReadAhead, Subtree};
-use crate::limits::SALVAGED_BYTES_MAX;
+use crate::limits::{PAGE_BYTES, SALVAGED_BYTES_MAX};
 use crate::system::{read_at, will_read, will_read_at_random};
 
 /// The file that holds all tables.
@@ -112,6 +112,16 @@ impl DataFile {
         let file = File::open(dir.join(DATA_FILE))?;
         will_read_at_random(&file);
         Self::new(file, page_bytes)
+    }
+
+    /// Takes the page size from the first meta page. `None` if that cannot be read.
+    pub(crate) fn with_stated_page_bytes(dir: &Path) -> Option<Self> {
+        let start = Self::with_page_bytes(dir, PAGE_BYTES).ok()?;
+        let page_bytes = u32::from_le_bytes(*start.page(0)?[40..].first_chunk()?) as usize;
+        if page_bytes < PAGE_BYTES || !page_bytes.is_power_of_two() {
+            return None;
+        }
+        Self::new(start.file, page_bytes).ok()
     }
 
     fn new(file: File, page_bytes: usize) -> io::Result<Self> {

@@ -12,7 +12,7 @@ pub use super::data_file::DATA_FILE;
 use super::map::check_catalog;
 use super::meta::{self, FORMAT_BETWEEN, FORMAT_VERSION, FORMAT_WITHOUT_TIMES, Meta};
 use super::rows::{self, RowTables};
-use super::{NAMES, Tables, upgrade};
+use super::{NAMES, Tables, foreign, upgrade};
 use crate::error::OpenError;
 use crate::limits::{
     MAP_BYTES_DEFAULT, MAP_BYTES_FALLBACK, MAP_STEP_BYTES, PAGE_BYTES, READERS_MAX,
@@ -178,6 +178,7 @@ fn open_read_only(dir: &Path, flags: EnvFlags) -> Result<Env, OpenError> {
     if fs::metadata(dir.join(DATA_FILE)).map_or(0, |file| file.len()) == 0 {
         return Err(OpenError::Missing(dir.into()));
     }
+    foreign::refuse(dir)?;
     // Some systems have less address space than the default. With 0, LMDB maps as much as writers did,
     // or as they first tried to.
     open_env(dir, MAP_BYTES_DEFAULT, flags)

@@ -161,6 +161,12 @@ fn log_state(tables: &Tables, txn: &RoTxn<'_>) -> Result<[u8; 17], ReadError> {
 }
 
 impl Store {
+    /// The number of committed events, including expired ones until they are removed.
+    pub fn stored_events(&self) -> Result<u64, ReadError> {
+        let txn = self.0.read_txn()?;
+        Ok(self.0.tables.log.entries(&txn)?)
+    }
+
     /// About how many bytes the committed events take, without free pages and keys that wait to be
     /// purged: the sum of their [`event_bytes`].
     pub fn stored_bytes(&self) -> Result<u64, ReadError> {

@@ -13,7 +13,7 @@ use crate::tables::data_file::{Catalog, DataFile, PageSet, TreeRoot, WalkStep, a
 use crate::tables::env::open_env_to_read;
 use crate::tables::map::data_file;
 use crate::tables::page::Node;
-use crate::tables::seq_key;
+use crate::tables::{foreign, seq_key};
 
 /// Pages 0 and 1 describe the last two commits.
 const META_PAGES: u64 = 2;
@@ -90,7 +90,8 @@ impl<'a> PageCheck<'a> {
         let observe: &mut Observer<'_> = &mut |check| progress(check.progress());
         check.tree(commit.catalog, CATALOG, observe, |_, _| true);
         for (name, root) in check.catalog.tables.clone() {
-            if name != LOG {
+            // Another program's tables may have their own order and page layout.
+            if name != LOG && foreign::is_ours(&name) {
                 check.tree(root, &format!("table {name}"), observe, |_, _| true);
             }
         }
