@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use zeolite_client::Connector;
 
 use crate::collector;
-use crate::machine::{Progress, Summary};
+use crate::machine::{End, Phase, Progress, Summary};
 use crate::net::{LocalStore, LoginSigner, Pool, Run, Target};
 use crate::settings::Settings;
 
@@ -27,18 +27,20 @@ impl<S: LocalStore> Mirror<S> {
         if self.settings.is_collector() {
             return self.run_in(Pool::default(), stop).await;
         }
-        self.into_run(None).run(stop).await.summary
+        let run = self.into_run(None);
+        CatchUpWatch::new(&run).during(async { run.run(stop).await.summary }).await
     }
 
     /// Runs as one of the mirrors of a pool.
     pub async fn run_in(mut self, pool: Pool, stop: CancellationToken) -> Summary {
         self.upstream = self.upstream.with_hosts(pool.hosts());
         let run = self.into_run(Some(pool.clone()));
+        let watch = CatchUpWatch::new(&run);
         if run.settings.is_collector() {
-            return collector::run(run, pool, stop).await;
+            return watch.during(collector::run(run, pool, stop)).await;
         }
         let _socket = pool.keep_socket(run.upstream.address.url(), run.signer.is_some());
-        run.run(stop).await.summary
+        watch.during(async { run.run(stop).await.summary }).await
     }
 
     fn into_run(self, pool: Option<Pool>) -> Run<S> {
@@ -48,5 +50,39 @@ impl<S: LocalStore> Mirror<S> {
             Target::Relay(connector) => Target::Relay(connector),
         };
         Run { upstream, target, settings, signer, progress, pool, visit: None }
+    }
+}
+
+/// Calls [`LocalStore::on_caught_up`].
+struct CatchUpWatch<S> {
+    store: Option<Arc<S>>,
+    progress: watch::Receiver<Progress>,
+}
+
+impl<S: LocalStore> CatchUpWatch<S> {
+    fn new(run: &Run<S>) -> Self {
+        let store = match &run.target {
+            Target::Store(store) => Some(Arc::clone(store)),
+            _ => None,
+        };
+        Self { store, progress: run.progress.subscribe() }
+    }
+
+    async fn during(mut self, running: impl Future<Output = Summary>) -> Summary {
+        let mut running = Box::pin(running);
+        let Some(store) = self.store else { return running.await };
+        let is_live = async { self.progress.wait_for(|it| it.phase == Phase::Live).await.is_ok() };
+        tokio::select! {
+            true = is_live => {
+                store.on_caught_up();
+                running.await
+            }
+            summary = &mut running => {
+                if matches!(summary.end, End::Converged | End::Incomplete(_)) {
+                    store.on_caught_up();
+                }
+                summary
+            }
+        }
     }
 }

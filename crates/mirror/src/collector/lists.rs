@@ -10,14 +10,15 @@ use zeolite_store::{ReadError, Scan, SliceBudget};
 use super::own_events::OwnEvents;
 use crate::settings::Settings;
 
-/// NIP-01, NIP-02, NIP-65, NIP-51 and NIP-17.
+/// NIP-01, NIP-02, NIP-65, NIP-51, NIP-17 and NIP-61.
 pub(super) const PROFILE: u16 = 0;
 pub(super) const CONTACTS: u16 = 3;
 pub(super) const RELAYS: u16 = 10_002;
 pub(super) const BLOCKED_RELAYS: u16 = 10_006;
 pub(super) const INBOX_RELAYS: u16 = 10_050;
+const WALLET_RELAYS: u16 = 10_019;
 
-pub(super) const RELAY_LIST_KINDS: [u16; 3] = [RELAYS, BLOCKED_RELAYS, INBOX_RELAYS];
+pub(super) const RELAY_LIST_KINDS: [u16; 4] = [RELAYS, BLOCKED_RELAYS, WALLET_RELAYS, INBOX_RELAYS];
 
 /// Entries of one list that count. NIP-65 advises two to four, and few real lists have more than 20.
 pub(super) const LIST_URLS_MAX: usize = 24;
@@ -34,6 +35,7 @@ pub(super) struct PersonLists {
     pub write: Vec<String>,
     pub read: Vec<String>,
     pub inbox: Vec<String>,
+    pub wallet: Vec<String>,
     pub blocked: Vec<String>,
     /// Whether further blocked relays are encrypted (NIP-51).
     pub hides_blocked: bool,
@@ -58,6 +60,7 @@ impl PersonLists {
                 (RELAYS, "r", Some("read")) => (vec![&mut self.read], LIST_URLS_MAX),
                 (RELAYS, "r", _) => (vec![&mut self.write, &mut self.read], LIST_URLS_MAX),
                 (INBOX_RELAYS, "relay", _) => (vec![&mut self.inbox], LIST_URLS_MAX),
+                (WALLET_RELAYS, "relay", _) => (vec![&mut self.wallet], LIST_URLS_MAX),
                 (BLOCKED_RELAYS, "relay", _) => (vec![&mut self.blocked], BLOCKED_URLS_MAX),
                 _ => continue,
             };
@@ -101,6 +104,8 @@ pub(super) struct Lists {
     pub people: BTreeSet<PubKey>,
     /// The same with their follows, and the lists of each.
     pub everybody: BTreeMap<PubKey, PersonLists>,
+    /// The URLs of the relay that runs the collector, which lists may name too.
+    pub own_urls: Vec<String>,
 }
 
 /// Finds out when the lists in a store have changed.
@@ -109,6 +114,7 @@ pub(super) struct ListReader {
     has_follows: bool,
     /// The relays in the people's `nprofile`s.
     hints: Vec<(PubKey, String)>,
+    own_urls: Vec<String>,
     /// `None` before the first reading.
     latest: Option<ReadLists>,
     /// The log has no other list that counts up to here.
@@ -123,9 +129,10 @@ struct ReadLists {
 }
 
 impl ListReader {
-    pub(super) fn new(own: Arc<OwnEvents>, settings: &Settings) -> Self {
+    pub(super) fn new(own: Arc<OwnEvents>, settings: &Settings, own_urls: Vec<String>) -> Self {
         Self {
             own,
+            own_urls,
             has_follows: settings.follows,
             hints: settings.relay_hints.clone(),
             latest: None,
@@ -217,7 +224,7 @@ impl ListReader {
         }
         self.latest = Some(ReadLists { everybody: keys, without_list, seqs });
         self.checked = checked;
-        Ok(Lists { people: self.own.people.clone(), everybody })
+        Ok(Lists { people: self.own.people.clone(), everybody, own_urls: self.own_urls.clone() })
     }
 }
 

@@ -6,6 +6,7 @@
 //! | events | the `write` relays of kind 10002; for a named person also the named upstreams, and former relays once |
 //! | mentions | its `read` relays |
 //! | gift wraps | the relays of kind 10050 |
+//! | a named person's ecash and nutzaps | the relays of kind 10019, as events and mentions |
 //!
 //! Without a list, hints take its place. Where a person has no listed relay that can be called, the named
 //! upstreams are asked too.
@@ -159,6 +160,8 @@ struct Planner<'a> {
     /// By the people's lists, and by the settings.
     blocked: Blocked,
     excluded: Blocked,
+    /// The relay that runs the collector.
+    own: Vec<RelayAddress>,
     /// The relays of each entry that was met.
     entries: HashMap<&'a str, Vec<RelayAddress>>,
 }
@@ -187,6 +190,7 @@ impl<'a> Planner<'a> {
             plan: named_only(settings),
             blocked: Blocked::of(people_lists.flat_map(|lists| &lists.blocked).map(String::as_str)),
             excluded: Blocked::of(settings.blocked_relays.iter().map(RelayAddress::url)),
+            own: lists.own_urls.iter().flat_map(|url| read_entry(url, true)).collect(),
             entries: HashMap::new(),
         }
     }
@@ -217,6 +221,12 @@ impl<'a> Planner<'a> {
             let inbox = self.add_list((Topic::GiftWraps, person), &lists.inbox, &owner);
             if !inbox.is_served && !has_list {
                 self.add_to_named(Topic::GiftWraps, person);
+            }
+        }
+        if is_named {
+            self.add_list((Topic::Events, person), &lists.wallet, &owner);
+            if has_inboxes {
+                self.add_list((Topic::Mentions, person), &lists.wallet, &owner);
             }
         }
         self.plan.people_without_list += u64::from(!has_list);
@@ -306,10 +316,11 @@ impl<'a> Planner<'a> {
             return addresses.clone();
         }
         let written = read_entry(entry, self.settings.allow_private);
-        let addresses: Vec<_> =
+        let mut addresses: Vec<_> =
             written.into_iter().map(|address| self.follow_redirects(address)).collect();
         self.plan.urls_left_out += u64::from(addresses.is_empty());
         self.plan.urls_malformed += u64::from(addresses.is_empty());
+        addresses.retain(|address| !self.own.contains(address));
         self.entries.insert(entry, addresses.clone());
         addresses
     }

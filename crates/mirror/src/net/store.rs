@@ -57,6 +57,14 @@ pub trait LocalStore: Send + Sync + 'static {
         String::new()
     }
 
+    /// The URLs of the relay that serves this store. A collector ignores them in relay lists.
+    fn own_urls(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Is called when a mirror has finished its first catch-up since it started.
+    fn on_caught_up(&self) {}
+
     /// The same store for the events of one of several upstreams, if it tells sources apart. A store
     /// that skips the check of signatures must implement this: `is_trusted` is false for every relay
     /// that was found in a list.

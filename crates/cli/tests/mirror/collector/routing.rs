@@ -207,3 +207,24 @@ fn mentions_have_upper_case_tags_and_for_follows_no_contact_lists_unless_the_fil
     collector.collect(&format!(r#"{flags} --filter {{"kinds":[1,3]}}"#));
     assert_eq!(collector.has(lists.each_ref()), [true; 2]);
 }
+
+#[test]
+fn ecash_comes_from_the_wallet_relays_and_an_unread_one_is_reported() {
+    let mut people = People::new();
+    let ecash = [people.with_content(ALICE, 7375, "a token"), people.addressed_to(ALICE, 9321)];
+    let wallet = Upstream::holding(&ecash);
+    let home = Upstream::start();
+    home.hold(&[
+        people.note(ALICE),
+        people.relay_list(ALICE, &[&home]),
+        people.event(ALICE, 10_019, json!([["relay", wallet.url]])),
+    ]);
+    let flags = people.alice_from(&home.url);
+    let collector = Collector::new();
+    collector.collect(&flags);
+    assert_eq!(collector.has(ecash.each_ref()), [true; 2]);
+
+    wallet.go_down();
+    let summary = Collector::new().line(&format!("--db db --once {flags}")).stderr;
+    assert!(summary.contains("ecash") && !summary.contains("converged"), "{summary}");
+}

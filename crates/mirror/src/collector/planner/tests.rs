@@ -53,7 +53,11 @@ fn writes_to(urls: &[&str]) -> PersonLists {
 }
 
 fn plan_for(settings: &Settings, mine: PersonLists, theirs: PersonLists, known: &Known) -> Plan {
-    let lists = Lists { people: [ME].into(), everybody: [(ME, mine), (FOLLOW, theirs)].into() };
+    let lists = Lists {
+        people: [ME].into(),
+        everybody: [(ME, mine), (FOLLOW, theirs)].into(),
+        ..Lists::default()
+    };
     plan(settings, &lists, known)
 }
 

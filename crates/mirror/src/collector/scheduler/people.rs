@@ -142,9 +142,12 @@ impl Scheduler {
             })
         };
         let relays: Vec<String> = self.upstreams.values().filter_map(why_unread).collect();
+        let mut people = self.lists.people.iter().filter_map(|it| self.lists.everybody.get(it));
+        let has_wallet = people.any(|lists| !lists.wallet.is_empty());
+        let (ecash, or_wallet) = if has_wallet { ("ecash, ", " or wallet") } else { ("", "") };
         let what = format!(
-            "replies and other mentions may be missing, since these inbox relays were not read \
-             completely: {}",
+            "{ecash}replies and other mentions may be missing, since these inbox{or_wallet} relays \
+             were not read completely: {}",
             enumerate(&relays)
         );
         let advice = "run it again when they can be read, or remove them from the relay list";
