@@ -72,14 +72,9 @@ fn start_container(answers: &Answers, site: &Site) -> String {
          docker run -d --name relay --log-driver local -p {published}:{port} -v events:/data -e ZEOLITE_CONFIG={file} zeolite"
     );
     if route.transport == Transport::Proxy {
-        let size_limit = match answers.purpose {
-            RelayPurpose::Public => site.size_limit.replace(' ', ""),
-            _ => "any".to_owned(),
-        };
         text += &format!(
-            "\n   If you use compose.yaml, which includes Caddy, set CONFIG={file} and \
-             SIZE_LIMIT={size_limit} in .env instead, run `docker compose up -d \
-             --force-recreate`, and skip the next step."
+            "\n   If you use compose.yaml, which includes Caddy, make sure that .env has CONFIG={file}, \
+             run `docker compose up -d --force-recreate` instead, and skip the next step."
         );
     }
     text
