@@ -16,7 +16,8 @@ const REGRESSIONS: [u64; 9] = [
 ];
 
 fn seeds() -> impl Iterator<Item = u64> {
-    REGRESSIONS.into_iter().chain(0..scaled(48))
+    let count = (scaled(48 + REGRESSIONS.len() as u64) as usize).max(REGRESSIONS.len());
+    REGRESSIONS.into_iter().chain(0..).take(count)
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -40,4 +41,10 @@ fn nothing_is_lost_or_opened_when_features_meet() {
 #[test]
 fn four_guarantees_hold_with_the_files_of_init() {
     live(seeds().filter(|seed| !seed.is_multiple_of(2)));
+}
+
+/// Seven seeds in a row have one story each.
+#[test]
+fn size_limit_spares_the_users_of_the_relay() {
+    live((0..scaled(7)).map(|nth| (1 << 32) + 2 * nth + 1));
 }

@@ -258,6 +258,19 @@ pub fn example() -> String {
 }
 
 impl Config {
+    /// The URL of the address that the relay listens on, and its other names on this machine.
+    pub(crate) fn local_urls(&self, addr: std::net::SocketAddr) -> Vec<String> {
+        let scheme = self.tls.scheme();
+        let mut names = vec![format!("{scheme}://{addr}")];
+        if addr.ip().is_loopback() || addr.ip().is_unspecified() {
+            let port = addr.port();
+            names.extend(
+                ["localhost", "127.0.0.1", "[::1]"].map(|host| format!("{scheme}://{host}:{port}")),
+            );
+        }
+        names
+    }
+
     /// The defaults, with this many entries in each of [`ARRAYS`].
     fn with_arrays(entries: impl Fn(&str) -> usize) -> Self {
         Self {

@@ -7,6 +7,7 @@ pub(crate) mod address_limiter;
 pub(crate) mod clients;
 mod duplicates;
 pub(crate) mod hidden;
+pub(crate) mod lockouts;
 pub(crate) mod log;
 pub(crate) mod login;
 pub(crate) mod outbox;
@@ -18,7 +19,7 @@ pub(crate) mod sockets;
 pub(crate) mod usage;
 
 use std::fmt;
-use std::sync::atomic::{AtomicU16, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
@@ -161,20 +162,28 @@ impl Conn {
 /// A wrong signature makes its batch cost several times as much. So events of a sender that is not
 /// proven are verified apart from those of others.
 #[derive(Debug, Default)]
-pub(crate) struct SignatureRecord(AtomicU32);
+pub(crate) struct SignatureRecord {
+    right: AtomicU16,
+    has_forged: AtomicBool,
+}
 
 impl SignatureRecord {
     pub(crate) fn are_proven(&self) -> bool {
-        self.0.load(Ordering::Relaxed) >= PROVEN_SIGNATURES
+        self.right.load(Ordering::Relaxed) >= PROVEN_SIGNATURES
+    }
+
+    pub(crate) fn has_forged(&self) -> bool {
+        self.has_forged.load(Ordering::Relaxed)
     }
 
     /// If two verifiers count at once, one signature may be lost, which does no harm.
     pub(crate) fn add(&self, is_right: bool) {
-        let right = self.0.load(Ordering::Relaxed);
+        let right = self.right.load(Ordering::Relaxed);
         if !is_right {
-            self.0.store(0, Ordering::Relaxed);
+            self.right.store(0, Ordering::Relaxed);
+            self.has_forged.store(true, Ordering::Relaxed);
         } else if right < PROVEN_SIGNATURES {
-            self.0.store(right + 1, Ordering::Relaxed);
+            self.right.store(right + 1, Ordering::Relaxed);
         }
     }
 }

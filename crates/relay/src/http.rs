@@ -36,7 +36,6 @@ use zeolite_session::{LoginTerms, MemberCheck};
 pub use self::monitor::Monitor;
 use self::overflow::Overflow;
 use self::paths::RelayPaths;
-use self::proxies::ProxyWarnings;
 use self::response::{Answer, content, empty, text, with_close, with_cors};
 use crate::admin::{Admin, Announcer, Enforcer};
 use crate::cluster::Node;
@@ -52,7 +51,6 @@ pub(crate) struct HttpState {
     pub(crate) admin: Arc<Admin>,
     auth: Arc<AuthService>,
     paths: RelayPaths,
-    proxy_warnings: ProxyWarnings,
     overflow: Overflow,
     event_count: page::EventCountCache,
     check_history: Mutex<status::checks::History>,
@@ -103,7 +101,6 @@ impl HttpState {
             admin,
             auth: AuthService::new(terms, config.private_kinds()),
             paths: RelayPaths::new(&config.relay.urls),
-            proxy_warnings: ProxyWarnings::new(),
             overflow: Overflow::new(Arc::clone(&core.app().metrics)),
             event_count: page::EventCountCache::default(),
             check_history: Mutex::default(),
@@ -148,16 +145,5 @@ fn warn_of_overridden_texts(texts: &RelayConfig, moderation: &Moderation) {
 pub(crate) fn own_urls(config: &Config, addr: SocketAddr) -> Vec<String> {
     let urls = config.relay.urls.iter().filter_map(|url| normalise_relay_url(url));
     let urls: Vec<_> = urls.collect();
-    if !urls.is_empty() {
-        return urls;
-    }
-    let scheme = config.tls.scheme();
-    let mut names = vec![format!("{scheme}://{addr}")];
-    if addr.ip().is_loopback() || addr.ip().is_unspecified() {
-        let port = addr.port();
-        names.extend(
-            ["localhost", "127.0.0.1", "[::1]"].map(|host| format!("{scheme}://{host}:{port}")),
-        );
-    }
-    names
+    if urls.is_empty() { config.local_urls(addr) } else { urls }
 }

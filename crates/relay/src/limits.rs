@@ -197,7 +197,7 @@ pub(crate) const UNPROVEN_COST: usize = 128;
 
 /// Right signatures in a row after which a sender's events are verified in one batch with those of
 /// others.
-pub(crate) const PROVEN_SIGNATURES: u32 = 64;
+pub(crate) const PROVEN_SIGNATURES: u16 = 64;
 
 /// A client's events are compared with stored ones before they are hashed while its duplicates
 /// outnumber its other events by more than half of this.

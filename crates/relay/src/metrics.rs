@@ -165,6 +165,8 @@ series! {
     search_events: Gauge = "zeolite_search_events",
     /// Events waiting to be indexed for search. Above 5,000, searches miss some events
     search_lag_events: Gauge = "zeolite_search_lag_events",
+    /// Number of stored events
+    stored_events: Gauge = "zeolite_stored_events",
     /// Approximate size of the stored events
     stored_bytes: Gauge = "zeolite_stored_bytes",
     /// Size of the events that retention never removes, as of its last pass. They do not count

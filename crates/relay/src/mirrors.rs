@@ -14,6 +14,7 @@ use std::path::Path;
 
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::{Mirror, Pool, Settings, Target};
+use zeolite_proto::Filter;
 
 pub(crate) use set::MirrorSet;
 pub(crate) use setup::MirrorSetup;
@@ -84,6 +85,20 @@ pub fn upload_warning(config: &Config, mirror: &Settings) -> Option<String> {
         return None;
     };
     Some(format!("only members may read this relay, and mirror {} {what}", mirror.name))
+}
+
+/// What a table moves, and where. Its times are left out: an age is another time at each start.
+pub(crate) fn describe(table: &Settings) -> String {
+    let Settings { dir, follows, inboxes, restore, allow_private, live_only, .. } = table;
+    let mut parts =
+        vec![format!("{dir:?} {follows} {inboxes:?} {restore} {allow_private} {live_only}")];
+    parts.extend(table.upstreams().iter().map(|address| address.url().to_owned()));
+    parts.extend(table.people.iter().map(ToString::to_string));
+    for filter in table.all_filters().iter() {
+        parts.push(Filter { since: None, until: None, ..filter.clone() }.to_string());
+    }
+    parts.sort();
+    parts.join(" ")
 }
 
 fn warn_of_upload(config: &Config, mirror: &Settings) {

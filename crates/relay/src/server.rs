@@ -181,8 +181,7 @@ impl Core {
         }
         let problems = &inherited.metrics.problems;
         problems.start_over(Instant::now());
-        let capacity_bytes = opened.0.capacity_bytes();
-        problems.set(Condition::SizeLimitTooHigh, machine::disk_warning(config, capacity_bytes));
+        problems.set(Condition::SizeLimitTooHigh, machine::disk_warning(config, &opened.0));
         problems.set(Condition::MemoryLimitsTooHigh, machine::check_memory(config));
         crash::leave_to_signal();
         let runtime = supervisor::runtime("socket", config.server.worker_threads);

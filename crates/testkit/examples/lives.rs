@@ -7,11 +7,11 @@ use std::process::ExitCode;
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn main() -> ExitCode {
-    use zeolite_testkit::{Lives, new_seed};
+    use zeolite_testkit::Lives;
 
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let seeds: Option<Vec<u64>> = match &arguments[..] {
-        [_, count] => count.parse().ok().map(|count| (0..count).map(new_seed).collect()),
+        [_, count] => count.parse().ok().map(|count| (0..count).map(Lives::new_seed).collect()),
         [_, flag, seeds @ ..] if flag == "--seeds" => {
             seeds.iter().map(|seed| seed.parse().ok()).collect()
         }

@@ -107,6 +107,11 @@ impl Lives {
         Self(Programs::build(program))
     }
 
+    /// A random seed. A third of the trials get a story about bystanders.
+    pub fn new_seed(nth: u64) -> u64 {
+        crate::new_seed(nth) + if nth.is_multiple_of(3) { trial::BYSTANDER_SEEDS } else { 0 }
+    }
+
     /// Runs a life for each seed, and returns the seeds that fail. A failure prints its steps and the
     /// ends of the logs.
     pub fn run(&self, seeds: &[u64]) -> Vec<u64> {

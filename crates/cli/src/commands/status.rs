@@ -68,6 +68,9 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         lines.extend(unapplied.map(|text| ("config", text)));
         lines.push(("events", HumanCount(stats.events).to_string()));
         lines.push(("size", format!("{} in {db}", HumanBytes(stats.file_bytes))));
+        if let Some(seconds) = status.and_then(|status| status.history_s) {
+            lines.push(("history", format!("reaches back {:.1} days", seconds as f64 / 86_400.0)));
+        }
         lines.extend(status.iter().flat_map(|status| &status.mirrors).flat_map(mirror_lines));
         lines.extend(status.iter().flat_map(|status| &status.policy_refusals).map(refusal_line));
         lines.extend(problems.iter().flat_map(problem_lines));

@@ -64,33 +64,14 @@ fn ended_connection_is_logged_as_json_with_its_usage() {
 }
 
 #[test]
-fn each_mistake_in_the_configuration_is_warned_of_once() {
-    let warnings = [
-        "relay.urls is not set",
-        "not in clients.trusted_proxies",
-        "sent no client address",
-        r#"url="wss://a.example/\nforged line""#,
-    ];
-    for (flags, expected) in [
-        ("", [1, 1, 0, 1]),
-        ("--set clients.trusted_proxies=127.0.0.1 --set relay.urls=wss://b.example", [0, 0, 1, 1]),
-    ] {
-        let dir = test_dir();
-        dir.write("a.toml", "[[mirror]]\nurl = 'ws://127.0.0.1:1'");
-        let relay = dir.serve(&format!("db --config a.toml {flags}"));
-        for _ in 0..2 {
-            drop(client_behind_proxy(&relay));
-            let mut client = relay.client();
-            let login =
-                Factory::new(1).login(0, "wss://a.example/\nforged line", &client.challenge());
-            client.send(&json!(["AUTH", login]));
-            assert_eq!(client.recv()[2], false);
-        }
-        eventually("the mirror warns", || relay.log().contains("cannot reach its upstream"));
-        let log = log_after(&relay, 4);
-        assert_eq!(warnings.map(|text| log.matches(text).count()), expected, "{log}");
-        assert_eq!(log.matches("Connection refused").count(), 1, "{log}");
-    }
+fn unreachable_upstream_is_logged_once() {
+    let dir = test_dir();
+    dir.write("a.toml", "[[mirror]]\nurl = 'ws://127.0.0.1:1'");
+    let relay = dir.serve("db --config a.toml");
+    eventually("the mirror warns", || relay.log().contains("cannot reach its upstream"));
+    drop(relay.client());
+    let log = log_after(&relay, 1);
+    assert_eq!(log.matches("Connection refused").count(), 1, "{log}");
 }
 
 #[test]

@@ -14,6 +14,8 @@ mod failed_changes;
 #[cfg(target_os = "linux")]
 mod failing_disk;
 mod files;
+mod first_day;
+mod foreign_database;
 mod help;
 mod import;
 mod import_outcomes;

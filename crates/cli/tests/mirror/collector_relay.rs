@@ -326,3 +326,27 @@ fn clients_leave_open_files_to_a_collector_only() {
         assert_eq!(RelayProcess::start(&mut command).metric("zeolite_connections_max"), clients);
     }
 }
+
+#[test]
+fn relay_in_its_owners_list_neither_calls_itself_nor_blocks_a_restore() {
+    let [home, empty] = [(); 2].map(|()| Relay::start(""));
+    let [listen, public] = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
+    let mut factory = Factory::new(1);
+    let owner = factory.pubkey(0);
+    let urls = [&home.url, &empty.url, &format!("ws://{listen}/"), &format!("WS://{public}")];
+    let list = factory.draft(0).kind(10_002).tags(json!(urls.map(|url| ["r", url]))).build();
+    let note = factory.note(0, BASE, "x");
+    publish(&home.url, &[list, note.clone()]);
+    let dir = TestDir::new(env!("CARGO_BIN_EXE_zeolite-relay"));
+    let config = format!(
+        "listen = '{listen}'\nrelay.urls = ['ws://{public}']\nauth.members_only = true\n\
+         [policy]\nauthors_only = true\nauthors = ['{owner}']\n\
+         [[mirror]]\nurl = '{}'\npeople = ['{owner}']\nallow_private = true\nrestore = true",
+        home.url
+    );
+    dir.write("a.toml", config);
+    let relay = RelayProcess::start(&mut dir.command("--db db --config a.toml"));
+    let collecting = Collecting { relay, dir };
+    eventually("the note is restored", || ids_at(&empty.url).contains(&id_of(&note)));
+    eventually("it has only the other two upstreams", || collecting.upstreams().len() == 2);
+}

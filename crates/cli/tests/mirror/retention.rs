@@ -73,10 +73,12 @@ fn flood_through_a_mirror_without_the_relays_configuration_is_no_import() {
     let history: Vec<_> = (1..=16).map(|days| note(0, now - days * 86_400)).collect();
     let flood: Vec<_> = (0..60).map(|seconds| note(1, now - seconds)).collect();
     let with_limit = "--once --set store.events_bytes_max=1MiB";
-    let (upstream, flooded) = (without_negentropy(&history), without_negentropy(&flood));
+    let upstream = Relay::start("");
+    publish(&upstream.url, &history);
     let mirror = Mirror::new();
     mirror.ok(&upstream.url, with_limit);
-    mirror.ok(&flooded.url, "--once");
+    publish(&upstream.url, &flood);
+    mirror.ok(&upstream.url, "--once");
     mirror.ok(&without_negentropy(&[]).url, with_limit);
     let kept = mirror.ids();
     assert!(kept.len() <= 21, "{} events exceed the limit", kept.len());

@@ -85,7 +85,7 @@ impl ConnReader<'_> {
             return false;
         }
         let Some(text) = text_of(input).filter(|text| is_event(text)) else { return false };
-        self.state.is_event_paid = self.limiter().pay_event();
+        self.state.is_event_paid = self.is_by_owner(text) || self.limiter().pay_event();
         if self.state.is_event_paid {
             return false;
         }
@@ -93,6 +93,26 @@ impl ConnReader<'_> {
         self.conn.usage.events.fetch_add(1, Ordering::Relaxed);
         self.refuse(&id, too_fast(), input);
         true
+    }
+
+    /// The owners' events are free, so that they can upload their history. The signature is checked
+    /// later, and a wrong one ends this for the connection.
+    fn is_by_owner(&self, text: &str) -> bool {
+        let is_author = |(key, hex): &(PubKey, String)| {
+            text.contains(hex)
+                && author_and_kind(Input::Text(text)).is_some_and(|(author, _)| author == *key)
+        };
+        !self.conn.signatures.has_forged() && self.app.owners.iter().any(is_author)
+    }
+
+    /// A key is one client. A personal relay has no other, so its owner's retries count too.
+    fn note_wrong_login_url(&self, url: &str, input: Input<'_>) {
+        let Some(cause) = self.conn.first_wrong_login_url(url) else { return };
+        let Some((key, _)) = author_and_kind(input) else { return };
+        let streak = &self.app.lockouts.login_url;
+        let is_owner = self.app.owners.iter().any(|(owner, _)| *owner == key);
+        let retry = (is_owner && !streak.has_succeeded()).then_some(self.conn.id);
+        streak.on_failure((key, retry), self.conn.client.address, cause);
     }
 
     /// An event that is left to the verifiers to hash. One that is refused takes the usual way, since a
@@ -149,13 +169,16 @@ impl ConnReader<'_> {
             }
             Effect::WrongLoginUrl { reply, url } => {
                 self.limiter().pay_query(1);
-                self.conn.warn_of_login_url(&url);
+                self.note_wrong_login_url(&url, input);
                 self.conn.outbox.reply_json(&reply);
             }
             Effect::CheckLogin(event) => self.check_login(event).await,
             Effect::LoggedIn(viewer) => {
                 self.app.metrics.logins.increment(1);
                 self.conn.login.set_viewer(viewer, || self.app.store.last_seq());
+                if !self.conn.login.is_node() {
+                    self.app.lockouts.login_url.on_success();
+                }
             }
             Effect::Refuse { reply, reason } => {
                 self.conn.log_refusal(&reason, || author_and_kind(input));
@@ -314,10 +337,12 @@ fn text_of(input: Input<'_>) -> Option<&str> {
     }
 }
 
-/// Parses a refused message for the log.
+/// Parses a message again, which only rare cases can afford.
 fn author_and_kind(input: Input<'_>) -> Option<(PubKey, Kind)> {
     match ClientMsg::parse(text_of(input)?, &mut EventParser::new()) {
-        Ok(ClientMsg::Event(event)) => Some((event.view().pubkey(), event.view().kind())),
+        Ok(ClientMsg::Event(event) | ClientMsg::Auth(event)) => {
+            Some((event.view().pubkey(), event.view().kind()))
+        }
         _ => None,
     }
 }

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use zeolite_cluster::Roster;
 use zeolite_mirror::{HostShare, Settings};
-use zeolite_proto::Filter;
+
+use crate::mirrors::describe;
 
 /// What a node knows of the others' part in collecting.
 pub(super) struct Share {
@@ -49,20 +50,6 @@ fn digest(mirrors: &[Settings]) -> Option<String> {
     }
     tables.sort();
     Some(faster_hex::hex_string(&Sha256::digest(tables.join("\n"))))
-}
-
-/// What a table moves, and where. Its times are left out: an age is another time on each node.
-fn describe(table: &Settings) -> String {
-    let Settings { dir, follows, inboxes, restore, allow_private, live_only, .. } = table;
-    let mut parts =
-        vec![format!("{dir:?} {follows} {inboxes:?} {restore} {allow_private} {live_only}")];
-    parts.extend(table.upstreams().iter().map(|address| address.url().to_owned()));
-    parts.extend(table.people.iter().map(ToString::to_string));
-    for filter in table.all_filters().iter() {
-        parts.push(Filter { since: None, until: None, ..filter.clone() }.to_string());
-    }
-    parts.sort();
-    parts.join(" ")
 }
 
 #[cfg(test)]

@@ -44,6 +44,7 @@ pub(super) fn warnings(resolved: &Resolved) -> Vec<String> {
             resolved.source(&["auth.make_public"])
         ));
     }
+    let policy = &resolved.config.policy;
     for (key, value) in &resolved.values {
         let Some(source) = resolved.sources.get(key) else { continue };
         let is_path = key == "db" || key.ends_with("_file");
@@ -52,6 +53,17 @@ pub(super) fn warnings(resolved: &Resolved) -> Vec<String> {
             warnings.push(format!(
                 "{source}: {key} is below a directory that is named ~; to use the home directory, \
                  stop the relay and move it there"
+            ));
+        }
+        let admits_non_members = match key.as_str() {
+            "policy.accept_mentions" => policy.accept_mentions,
+            "policy.kinds_open" => !policy.kinds_open.is_empty() && !is_default(key, value),
+            _ => false,
+        };
+        if admits_non_members && policy.stranger_events_bytes_max == Some(0) {
+            warnings.push(format!(
+                "{source}: {key} has no effect while policy.stranger_events_bytes_max is 0; raise \
+                 that quota, or remove the setting"
             ));
         }
         let Some(needed) = needed_by(key) else { continue };

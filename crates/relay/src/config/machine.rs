@@ -1,5 +1,7 @@
 //! Fits the default memory limits to the machine, and warns of limits that it cannot hold.
 
+use zeolite_store::Store;
+
 use super::{Config, Resolved, usable_memory};
 
 const MIB: usize = 1 << 20;
@@ -65,19 +67,24 @@ pub(crate) fn check_memory(config: &Config) -> Option<String> {
 }
 
 /// Warns if the disk would be full before the size limit is reached.
-pub(crate) fn disk_warning(config: &Config, capacity_bytes: usize) -> Option<String> {
+pub(crate) fn disk_warning(config: &Config, store: &Store) -> Option<String> {
     let limit = config.store.events_bytes_max?;
+    let capacity_bytes = store.capacity_bytes();
     let bound =
         if capacity_bytes < config.store.map_bytes { "the disk" } else { "store.map_bytes" };
     (limit.saturating_add(limit / STORE_OVERHEAD_DIVISOR) > capacity_bytes).then(|| {
-        format!(
+        let mut warning = format!(
             "store.events_bytes_max is {} MiB, and {bound} has room for a store of {} MiB: the relay \
-             will keep less history than the limit allows. Free some disk space, or lower the \
-             limit to about \"{} MiB\"",
+             will keep less history than the limit allows",
             limit / MIB,
             capacity_bytes / MIB,
-            (capacity_bytes / 2 / MIB).max(1)
-        )
+        );
+        // The file never shrinks, so a limit below its size would evict events and free nothing.
+        let fitting_mib = capacity_bytes / 2 / MIB;
+        if store.file_bytes() < fitting_mib * MIB {
+            warning += &format!(". A limit of about \"{fitting_mib} MiB\" would fit");
+        }
+        warning
     })
 }
 

@@ -5,7 +5,7 @@
 //! left to `query/withheld.rs`, so none is missed or sent twice.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Once, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -29,7 +29,6 @@ pub(crate) struct AuthService {
     terms: Arc<LoginTerms>,
     anonymous: Arc<Viewer>,
     verifier: Verifier,
-    wrong_url_warning: Once,
 }
 
 impl AuthService {
@@ -39,7 +38,6 @@ impl AuthService {
             terms: Arc::new(terms),
             anonymous: Arc::new(Viewer::anonymous(private_kinds).remote()),
             verifier: Verifier::new(KEYS_REMEMBERED),
-            wrong_url_warning: Once::new(),
         })
     }
 }
@@ -70,6 +68,7 @@ pub(crate) struct Login {
     challenge: Challenge,
     was_challenged: AtomicBool,
     claims_node: AtomicBool,
+    has_sent_wrong_url: AtomicBool,
     viewer: ArcSwap<Viewer>,
     /// `None` before the first login: most connections have none.
     history: Mutex<Option<Box<History>>>,
@@ -84,6 +83,7 @@ impl Login {
             challenge: Challenge(random_bytes()),
             was_challenged: AtomicBool::new(false),
             claims_node: AtomicBool::new(false),
+            has_sent_wrong_url: AtomicBool::new(false),
             viewer: ArcSwap::new(Arc::clone(&auth.anonymous)),
             history: Mutex::default(),
             has_history: AtomicBool::new(false),
@@ -258,15 +258,13 @@ impl Conn {
         self.challenge();
     }
 
-    pub(crate) fn warn_of_login_url(&self, url: &str) {
-        self.login.auth.wrong_url_warning.call_once(|| {
-            tracing::warn!(
-                client = %self.client.address,
-                url = shorten(url),
-                expected = self.login.auth.terms.own_urls.join(" or "),
-                "a login failed because of its URL; if that is this relay's, add it to relay.urls"
-            );
-        });
+    /// Describes a login for another URL. `None` if this connection has sent one before.
+    pub(crate) fn first_wrong_login_url(&self, url: &str) -> Option<String> {
+        let is_first = !self.login.has_sent_wrong_url.swap(true, Ordering::Relaxed);
+        is_first.then(|| {
+            let expected = self.login.auth.terms.own_urls.join(" or ");
+            format!("clients authenticate for {:?}, but the relay expects {expected}", shorten(url))
+        })
     }
 
     /// Refuses something until the client has logged in. The challenge goes first.

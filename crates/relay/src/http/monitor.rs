@@ -170,6 +170,9 @@ impl Monitor {
             metrics.store_file_bytes.set(store.file_bytes() as f64);
             metrics.store_capacity_bytes.set(store.capacity_bytes() as f64);
             metrics.store_room_bytes.set(store.room_bytes() as f64);
+            if let Ok(events) = store.stored_events() {
+                metrics.stored_events.set(events as f64);
+            }
             let (events, lag) = app.search_progress();
             metrics.search_events.set(events as f64);
             metrics.search_lag_events.set(lag as f64);

@@ -1,49 +1,74 @@
-//! The address of a client behind trusted proxies.
+//! The address of a client behind trusted proxies, and the mistakes that a proxy's requests show.
 
 use std::net::IpAddr;
-use std::sync::Once;
 
-use hyper::header::HeaderMap;
+use hyper::header::{CONNECTION, HeaderMap, SEC_WEBSOCKET_KEY};
 
 use crate::config::{ClientsConfig, Config};
 use crate::conn::hidden::Forwarding;
+use crate::conn::lockouts::Lockouts;
+use crate::system::random_bytes;
 
 /// Headers that proxies add to a request.
 const PROXY_HEADERS: [&str; 5] =
     ["x-forwarded-for", "x-forwarded-proto", "x-real-ip", "forwarded", "via"];
 
-/// Warns once of each setting that does not fit the proxy in front of the relay.
-pub(super) struct ProxyWarnings {
-    no_urls: Once,
-    not_trusted: Once,
-    no_address: Once,
+/// Notes whether a WebSocket handshake fits the configuration, or has lost its `Upgrade` header.
+pub(super) fn note_handshake(
+    lockouts: &Lockouts,
+    config: &Config,
+    peer: IpAddr,
+    headers: &HeaderMap,
+    is_upgrade: bool,
+) {
+    if !headers.contains_key(SEC_WEBSOCKET_KEY) {
+        return;
+    }
+    let Config { clients, relay, .. } = config;
+    let is_proxied = clients.forwarding(headers) != Forwarding::Unmarked;
+    // A remote host can forge proxy headers, so it is one client however often it tries.
+    let client = || (peer, (is_local(peer) || clients.trusts(peer)).then(random_bytes::<8>));
+
+    if is_upgrade {
+        lockouts.upgrade.on_success();
+    } else if is_proxied || headers.get(CONNECTION).is_some_and(|value| value == "close") {
+        // By default, nginx adds no header but that one.
+        let cause = format!("the proxy {peer} forwards WebSocket handshakes without the upgrade");
+        let address = clients.client_behind(peer, headers);
+        if address != peer && lockouts.upgrade.has_succeeded() {
+            lockouts.upgrade.on_failure(address, peer, cause);
+        } else {
+            lockouts.upgrade.on_failure(client(), peer, cause);
+        }
+    }
+    for (streak, is_wrong, consequence) in [
+        (
+            &lockouts.missing_url,
+            relay.urls.is_empty(),
+            "and relay.urls is not set, so they cannot authenticate",
+        ),
+        (
+            &lockouts.untrusted_proxy,
+            !clients.trusts(peer),
+            "which is not in clients.trusted_proxies, so they share its limits and bans",
+        ),
+    ] {
+        if is_proxied && is_wrong {
+            streak.on_failure(
+                client(),
+                peer,
+                format!("clients arrive through the proxy {peer}, {consequence}"),
+            );
+        } else {
+            streak.on_success();
+        }
+    }
 }
 
-impl ProxyWarnings {
-    pub(super) fn new() -> Self {
-        Self { no_urls: Once::new(), not_trusted: Once::new(), no_address: Once::new() }
-    }
-
-    pub(super) fn check(&self, config: &Config, peer: IpAddr, headers: &HeaderMap) {
-        let Config { clients, relay, .. } = config;
-        let warn = |once: &Once, text: &str| once.call_once(|| tracing::warn!(%peer, "{text}"));
-        let forwarding = clients.forwarding(headers);
-        let is_proxied = forwarding != Forwarding::Unmarked;
-        if is_proxied && relay.urls.is_empty() {
-            let text = "clients arrive through a proxy and relay.urls is not set: logins will \
-                        fail; set it to the public URL";
-            warn(&self.no_urls, text);
-        }
-        if is_proxied && !clients.trusts(peer) {
-            let text = "clients arrive through a proxy that is not in clients.trusted_proxies: \
-                        they share its address in limits, bans and logs; add it if it is yours";
-            warn(&self.not_trusted, text);
-        }
-        if clients.trusts(peer) && forwarding != Forwarding::WithAddress {
-            let text = "a trusted proxy sent no client address; make it set the header that \
-                        clients.address_header names";
-            warn(&self.no_address, text);
-        }
+fn is_local(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(address) => address.is_loopback() || address.is_private(),
+        IpAddr::V6(address) => address.is_loopback() || address.is_unique_local(),
     }
 }
 

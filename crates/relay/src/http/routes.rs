@@ -28,6 +28,7 @@ use percent_encoding::percent_decode;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::proxies::note_handshake;
 use super::upgrade::{Upgrade, start_upgrade};
 use super::{
     Answer, HttpState, content, empty, monitor, nip11, page, paths, text, with_close, with_cors,
@@ -113,6 +114,7 @@ fn answer(
     upgrading: &Mutex<Option<Upgrade>>,
 ) -> Answer {
     let is_upgrade = is_upgrade_request(request);
+    note_handshake(&app.lockouts, &http.config, peer, request.headers(), is_upgrade);
     match (request.method(), request.uri().path()) {
         (_, "/metrics") if !is_upgrade => monitor::refusal(&http.config, peer, request.headers())
             .unwrap_or_else(|| http.monitor.answer(request)),

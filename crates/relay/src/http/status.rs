@@ -10,6 +10,7 @@ use crate::ingest::plugin::PolicyRefusal;
 use crate::metrics::problems::Problem;
 use crate::mirrors::summary::MirrorSummary;
 use crate::server::AppState;
+use crate::system::clock;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -43,11 +44,15 @@ pub struct RelayStatus {
     /// What affects users now, and then the early warnings.
     #[serde(default)]
     pub problems: Vec<Problem>,
+    /// With a size limit: for how many seconds the evictable events reach back, except for the oldest 1%.
+    #[serde(default)]
+    pub history_s: Option<u64>,
 }
 
 impl HttpState {
     pub(crate) fn status(&self, app: &AppState, addr: std::net::SocketAddr) -> RelayStatus {
         self.check_problems(app);
+        let history_since = app.journal.as_ref().and_then(|journal| journal.history_since());
         RelayStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             process: std::process::id(),
@@ -62,6 +67,7 @@ impl HttpState {
             problems: app.metrics.problems.list(),
             unapplied_settings: Vec::new(),
             config_error: None,
+            history_s: history_since.map(|since| clock::steady().0.saturating_sub(since.0)),
             policy_refusals: Vec::new(),
         }
     }

@@ -126,7 +126,6 @@ fn client_of_proxy(
     headers: &HeaderMap,
     guard: &mut ConnectionGuard,
 ) -> Result<Option<ClientInfo>, Box<Answer>> {
-    http.proxy_warnings.check(&http.config, peer, headers);
     if !http.config.clients.trusts(peer) {
         return Ok(None);
     }

@@ -2,6 +2,7 @@
 //! clients, and reach live subscribers in the same way.
 
 mod collected;
+mod initial_sync;
 mod judged;
 
 use std::borrow::Cow;
@@ -20,6 +21,7 @@ use zeolite_proto::{Event, EventId, Filter, Outcome, Prefix, Reason, Timestamp};
 use zeolite_session::Publisher;
 use zeolite_store::{ReadError, Store};
 
+use self::initial_sync::InitialSync;
 use super::follow;
 use super::link::{CoreLink, Leases};
 use crate::config::Config;
@@ -29,6 +31,7 @@ use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, PLUGIN_PARTS_QUEUED_MAX, VER
 use crate::server::{AppState, Core, Inherited};
 use crate::system::clock;
 use crate::upkeep::members::await_current_members;
+use crate::upkeep::retention::Import;
 
 #[derive(Clone)]
 pub struct MirroredStore {
@@ -49,6 +52,8 @@ pub struct MirroredStore {
     program: Option<Arc<MirrorProgram>>,
     /// Bounds what waits for `policy.plugin` in a relay, if that would judge the events.
     queued_parts: Option<Arc<Semaphore>>,
+    /// `None` for another node of the cluster.
+    initial_sync: Option<Arc<InitialSync>>,
 }
 
 /// A batch of events that a core has taken.
@@ -57,6 +62,7 @@ struct Submitted {
     refusals: Vec<Option<Outcome>>,
     /// The outcomes of the others.
     answers: BatchOutcomes,
+    import: Option<Import>,
 }
 
 impl MirroredStore {
@@ -77,6 +83,7 @@ impl MirroredStore {
             down_plugin: mirror.down_plugin.clone(),
             program: program.map(Arc::new),
             queued_parts: is_bounded.then(|| Arc::new(Semaphore::new(PLUGIN_PARTS_QUEUED_MAX))),
+            initial_sync: Some(Arc::new(InitialSync::new(mirror))),
             ..Self::with_upstream(core, upstream, mirror.trust)
         }
     }
@@ -94,6 +101,7 @@ impl MirroredStore {
             down_plugin: None,
             program: None,
             queued_parts: None,
+            initial_sync: None,
         }
     }
 
@@ -138,7 +146,7 @@ impl MirroredStore {
         }
         let count = events.len();
         async move {
-            let Some(Submitted { refusals, answers }) = submitted else {
+            let Some(Submitted { refusals, answers, import: _until_stored }) = submitted else {
                 return vec![Outcome::Failed; count];
             };
             // A batch that is never answered was not stored.
@@ -185,9 +193,11 @@ impl MirroredStore {
         }
         let verification =
             verification.select((0..events.len()).filter(|at| refusals[*at].is_none()));
+        let import =
+            self.initial_sync.as_ref().and_then(|sync| sync.begin_batch(app.journal.as_ref()?));
         let answers =
             app.ingest.submit_mirrored(accepted, verification, &self.upstream, admitted_at).await;
-        Submitted { refusals, answers }
+        Submitted { refusals, answers, import }
     }
 }
 
@@ -258,6 +268,22 @@ impl LocalStore for MirroredStore {
         let policy = lease.app.policy.current();
         let plugin = self.down_plugin.as_deref().or(policy.rules.plugin.as_deref());
         format!("{} {:?}", policy.members_checksum(), plugin.map(revision))
+    }
+
+    fn own_urls(&self) -> Vec<String> {
+        if !self.is_in_relay {
+            return Vec::new();
+        }
+        let config = &self.link.borrow().config;
+        [config.relay.urls.clone(), config.local_urls(config.listen)].concat()
+    }
+
+    fn on_caught_up(&self) {
+        if let Some(sync) = &self.initial_sync {
+            sync.end(
+                self.link.borrow().lease.as_ref().and_then(|lease| lease.app.journal.as_deref()),
+            );
+        }
     }
 
     fn for_upstream(&self, url: &RelayAddress, is_trusted: bool) -> Option<Self> {

@@ -1,4 +1,4 @@
-//! Reports per-IP limits that hurt users, and proxies that defeat them.
+//! Reports per-IP limits that hurt users, and proxies that defeat them or lock clients out.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,8 +12,14 @@ pub(super) async fn run(app: Arc<AppState>, daily_quota: Option<Arc<DailyQuota>>
         let now = Instant::now();
         let by_quota = daily_quota.as_ref().and_then(|quota| quota.rejections(now));
         let rejections = by_quota.into_iter().chain(app.clients.rejections(now));
-        app.metrics.problems.set(Condition::QuotaRejectsUsers, rejections);
-        app.metrics.problems.set(Condition::ProxyHidesClients, app.clients.hidden.tick(now));
+        let (problems, lockouts) = (&app.metrics.problems, &app.lockouts);
+        problems.set(Condition::QuotaRejectsUsers, rejections);
+        let hiding = app.clients.hidden.tick(now).into_iter();
+        problems
+            .set(Condition::ProxyHidesClients, hiding.chain(lockouts.untrusted_proxy.tick(now)));
+        problems.set(Condition::ProxyDropsUpgrade, lockouts.upgrade.tick(now));
+        problems.set(Condition::AuthenticationFails, lockouts.login_url.tick(now));
+        problems.set(Condition::PublicUrlMissing, lockouts.missing_url.tick(now));
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }

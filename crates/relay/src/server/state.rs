@@ -8,7 +8,7 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use zeolite_cluster::PublishQueue;
 use zeolite_policy::Conversations;
-use zeolite_proto::Seq;
+use zeolite_proto::{PubKey, Seq};
 use zeolite_search::SearchKinds;
 use zeolite_session::{LoginTerms, SessionLimits};
 use zeolite_store::Store;
@@ -19,6 +19,7 @@ use crate::config::{Config, usable_memory};
 use crate::conn::address_limiter::AddressLimiter;
 use crate::conn::clients::Clients;
 use crate::conn::hidden::HiddenClients;
+use crate::conn::lockouts::Lockouts;
 use crate::conn::outbox::OutboxBounds;
 use crate::conn::registry::Registry;
 use crate::conn::usage::Tracking;
@@ -63,6 +64,9 @@ pub struct AppState {
     /// Collects the connections while they are suspended.
     pub(crate) stopped: Mutex<Vec<StoppedConn>>,
     pub(crate) clients: Clients,
+    pub(crate) lockouts: Lockouts,
+    /// The administrators of a relay for members, each also in hex.
+    pub(crate) owners: Vec<(PubKey, String)>,
     pub(crate) wrong_codes: AddressLimiter,
     pub(crate) unknown_signer_messages: AddressLimiter,
     pub(crate) conversations: Arc<Mutex<Conversations>>,
@@ -113,6 +117,7 @@ impl AppState {
         };
         let needs_journal = config.store.events_bytes_max.is_some() || Journal::exists(&store);
         let journal = needs_journal.then(|| Arc::new(Journal::open(&store)));
+        let owners = config.admin.pubkeys.iter().filter(|_| config.policy.authors_only);
         let preloader = Preloader::new(Arc::clone(queue), &store, usable_memory::bytes());
         Ok(Self {
             session: Arc::new(config.session_limits()),
@@ -139,6 +144,8 @@ impl AppState {
             registry: Registry::new(role.connections_max(), outbox, tracking),
             stopped: Mutex::default(),
             clients: Clients::new(config.clients.clone()).with_hidden(HiddenClients::new(config)),
+            lockouts: Lockouts::default(),
+            owners: owners.map(|key| (*key, key.to_string())).collect(),
             wrong_codes: AddressLimiter::new(config.invites.wrong_codes_per_min, &config.clients),
             unknown_signer_messages: AddressLimiter::new(unknown_messages_per_min, &config.clients),
             conversations: Arc::clone(&inherited.conversations),

@@ -461,7 +461,9 @@ impl Stages<'_> {
         let store = self.app.store.clone();
         let policy = Arc::clone(&self.app.policy);
         let stop = self.stop_signal();
-        self.supervisor.start("members", move || contacts.watch(&store, &policy, &stop))
+        let metrics = Arc::clone(&self.app.metrics);
+        self.supervisor
+            .start("members", move || contacts.watch(&store, &policy, &metrics.problems, &stop))
     }
 
     /// The retention thread enforces the retention rules and the non-member quota. Send a message

@@ -13,6 +13,7 @@ use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
 use crate::data_dir::policy::PolicyState;
 use crate::limits::{MEMBERS_PERIOD, MEMBERS_REST_FACTOR, MEMBERS_WAIT_MAX};
+use crate::metrics::problems::{Condition, Problems};
 use crate::system::clock;
 
 /// The stored contact lists from which the members in force were computed.
@@ -39,12 +40,6 @@ impl ContactLists {
         let (keys, ms) = (follows.count(), start.elapsed().as_millis());
         if keys != before.follows.count() {
             tracing::info!(keys, lists = seqs.len(), ms, "members by policy.follows_of");
-            if follows.is_full() {
-                tracing::warn!(
-                    "the web of trust is too large, so some followed keys are not members: lower \
-                     policy.follow_steps"
-                );
-            }
         }
         policy.set_follows(follows);
         policy.set_follows_checked(checked);
@@ -52,12 +47,14 @@ impl ContactLists {
     }
 
     /// Runs until `stop` is disconnected.
-    pub(crate) fn watch(mut self, store: &Store, policy: &PolicyState, stop: &Receiver<()>) {
-        if self.seqs.is_empty() {
-            tracing::warn!(
-                "no contact list of policy.follows_of is stored: publish one to this relay"
-            );
-        }
+    pub(crate) fn watch(
+        mut self,
+        store: &Store,
+        policy: &PolicyState,
+        problems: &Problems,
+        stop: &Receiver<()>,
+    ) {
+        problems.set(Condition::WebOfTrustIncomplete, self.problem(policy));
         let (mut rest, mut is_failing) = (Duration::ZERO, false);
         while stop.recv_timeout(rest.max(MEMBERS_PERIOD)) == Err(RecvTimeoutError::Timeout) {
             let start = Instant::now();
@@ -67,7 +64,19 @@ impl ContactLists {
             }
             rest = (start.elapsed() * MEMBERS_REST_FACTOR).min(MEMBERS_WAIT_MAX);
             is_failing = updated.is_err();
+            problems.set(Condition::WebOfTrustIncomplete, self.problem(policy));
         }
+    }
+
+    fn problem(&self, policy: &PolicyState) -> Option<String> {
+        let cause = if self.seqs.is_empty() {
+            "no contact list of policy.follows_of is stored, so nobody is a member by being followed"
+        } else if policy.current().follows.is_full() {
+            "the web of trust is too large, so some followed keys are not members"
+        } else {
+            return None;
+        };
+        Some(cause.to_owned())
     }
 
     fn update(&mut self, store: &Store, policy: &PolicyState) -> Result<(), ReadError> {

@@ -10,6 +10,7 @@
 //!   disk        |        +-------> judge      looks up the facts: arrivals, flood, insiders
 //!   floor       |                    +------> order, the one function that ranks events
 //!   harm        +---> archive
+//!   reach
 //! ```
 
 mod arrivals;
@@ -24,6 +25,7 @@ mod journal;
 mod judge;
 mod order;
 mod pace;
+mod reach;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -44,8 +46,8 @@ pub(crate) use self::flood_check::FloodCheck;
 pub(crate) use self::floor::EvictedHandover;
 pub(crate) use self::insiders::Collected;
 use self::insiders::Insiders;
-pub(crate) use self::journal::Journal;
 use self::journal::Record;
+pub(crate) use self::journal::{Import, Journal};
 use self::judge::Pressure;
 pub(crate) use self::thread::RetentionThread;
 use super::members::ContactLists;

@@ -58,7 +58,7 @@ fn has(client: &mut WsClient, event: &Value) -> bool {
 }
 
 #[test]
-fn flood_of_wraps_evicts_nothing_of_members_from_a_full_store() {
+fn flood_of_wraps_costs_members_at_most_a_tenth_of_a_full_store() {
     let bytes_max = 2 << 20;
     let relay = relay(|config| {
         private(config);
@@ -68,7 +68,6 @@ fn flood_of_wraps_evicts_nothing_of_members_from_a_full_store() {
     let mut bob = client_as(&relay, &[BOB]);
     let own_wrap = wraps(500..501).remove(0);
     bob.publish(&own_wrap);
-    // A pass that freed its usual sixteenth would have to take some of these.
     let mut notes = 0;
     for note in notes_of_bob(100, 20_000) {
         if stored_bytes(&relay) < bytes_max - 50_000 {
@@ -80,10 +79,10 @@ fn flood_of_wraps_evicts_nothing_of_members_from_a_full_store() {
 
     client_as(&relay, &[STRANGER]).publish_all(&wraps(0..60));
     eventually("the store fits", || stored_bytes(&relay) <= bytes_max);
-    assert_eq!(count(&mut bob, &json!({"kinds": [1]})), notes);
+    // A tenth of the limit holds ten notes, or three wraps.
+    assert!(count(&mut bob, &json!({"kinds": [1]})) >= notes - 10);
     assert!(has(&mut bob, &own_wrap));
-    // No floor has risen either.
-    bob.publish(&Factory::new(1).note(BOB, TIME - 1, "an old note"));
+    assert_eq!(count(&mut bob, &json!({"kinds": [1059]})), 1 + 3);
 }
 
 #[test]

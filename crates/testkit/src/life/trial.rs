@@ -18,8 +18,9 @@
 //! | steady traffic | Notes and gift wraps arrive at a rate that fills the size limit in 8 hours to 60 days, until they total nearly three times the limit. | All are accepted, and the oldest are evicted first. |
 //! | growing population | New users' profiles and contact lists outgrow the disk. | The same, and active users keep their profiles. |
 //! | import | The operator imports twice the size limit, in any order. | The oldest events are evicted first. |
-//! | flood | Three times the size limit arrives within a day, from clients or through a mirror. It consists of notes, mentions, gift wraps, articles, profiles, relay lists or deletion requests, from a single key or from fresh keys, and may be backdated or postdated. | Half of the history survives. Non-members can't displace the events of members and follows. After a ban and `compact`, the flood occupies no disk space. |
-//! | foreign file | Another program fills the disk. The operator lowers the size limit if `status` advises it. | Half of the history survives. A large store keeps accepting notes, and every relay recovers once the file is gone. |
+//! | flood | Three times the size limit arrives within a day, from clients or through a mirror. It consists of notes, mentions, gift wraps, articles, profiles, relay lists or deletion requests, from a single key or from fresh keys, and may be backdated or postdated. | Half of the history survives. Non-members cost members and follows at most a tenth of the limit. After a ban and `compact`, the flood occupies no disk space. |
+//! | foreign file | Another program fills the disk. | Half of the history survives. A large store keeps accepting notes, and every relay recovers once the file is gone. `status` advises nothing that costs events. |
+//! | bystanders | Outsiders write to a full relay, messages arrive amid spam or on a busy day, the operator adds a large mirror, or one key fills the relay slowly. | Messages and replies stay, a restart changes nothing, and `status` reports shrinking history. |
 //!
 //! The story is followed by up to three incidents:
 //!
@@ -38,6 +39,7 @@
 //!
 //! Trials don't cover clusters, write policy plugins or unsigned events.
 
+mod bystanders;
 mod floods;
 mod incidents;
 mod people;
@@ -72,7 +74,26 @@ enum Story {
     Import,
     Flood,
     ForeignFile,
+    OutsidersWrite,
+    MessagesAmidSpam,
+    BusyDay,
+    LargeMirror,
+    PatientSpammer,
 }
+
+/// Seeds from here on take turns with the stories in `bystanders`. Lower seeds keep their story,
+/// since some of them have found bugs.
+pub(super) const BYSTANDER_SEEDS: u64 = 1 << 32;
+
+const BYSTANDER_STORIES: [(Story, Purpose); 7] = [
+    (Story::OutsidersWrite, Purpose::Private),
+    (Story::OutsidersWrite, Purpose::Personal),
+    (Story::MessagesAmidSpam, Purpose::Public),
+    (Story::BusyDay, Purpose::Public),
+    (Story::LargeMirror, Purpose::Public),
+    (Story::PatientSpammer, Purpose::Public),
+    (Story::BusyDay, Purpose::Private),
+];
 
 /// What stays for a whole life.
 #[derive(Clone, Copy, Debug)]
@@ -145,7 +166,18 @@ pub(super) struct Trial {
 impl Trial {
     pub(super) fn new(programs: &Programs, seed: u64) -> Self {
         let mut rng = TestRng::seed_from_u64(seed);
-        let plan = Plan::draw(&mut rng);
+        let mut plan = Plan::draw(&mut rng);
+        if let Some(nth) = seed.checked_sub(BYSTANDER_SEEDS) {
+            let (story, purpose) = BYSTANDER_STORIES[nth as usize / 2 % BYSTANDER_STORIES.len()];
+            let has_upstream = purpose == Purpose::Personal;
+            plan = Plan {
+                story,
+                purpose,
+                has_upstream,
+                bytes_max: Some(SMALLEST_LIMIT_BYTES),
+                ..plan
+            };
+        }
         Self {
             seed,
             plan,
@@ -169,6 +201,11 @@ impl Trial {
             Story::Import => Self::operator_imports_archive,
             Story::Flood => Self::spammer_floods,
             Story::ForeignFile => Self::foreign_file_fills_disk,
+            Story::OutsidersWrite => Self::outsiders_write,
+            Story::MessagesAmidSpam => Self::messages_arrive_amid_spam,
+            Story::BusyDay => Self::day_is_busy,
+            Story::LargeMirror => Self::operator_adds_large_mirror,
+            Story::PatientSpammer => Self::spammer_is_patient,
         };
         let mut episodes: Vec<fn(&mut Self)> = vec![Self::operator_sets_up, Self::regulars_arrive];
         if self.rng.random_ratio(1, 4) {

@@ -160,6 +160,7 @@ fn personal(answers: &Answers, owner: &Value, store: &str) -> String {
 # Only you can write. Other people cannot even send you direct messages here.
 authors_only = true
 authors = [{owner}]
+# To receive messages, remove this line. To receive replies too, also set accept_mentions = true.
 stranger_events_bytes_max = 0
 
 [auth]

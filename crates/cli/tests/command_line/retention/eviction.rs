@@ -92,10 +92,11 @@ fn flood_through_a_mirror_leaves_half_of_the_history_and_is_not_fetched_again_af
     dir.ok("import history --db db");
     let upstream = dir.serve("upstream");
     let flood = flood(&json!([]), |_| now());
-    upstream.client().publish_all(&flood);
     let mirror = format!("[[mirror]]\nname = 'copy'\nurl = '{}'\n", upstream.url);
     dir.write("mirror.toml", &mirror);
     let relay = dir.serve(&format!("db --config mirror.toml {LIMIT}"));
+    relay.await_metric(r#"zeolite_mirror_live{mirror="copy"}"#, 1);
+    upstream.client().publish_all(&flood);
     let accepted = || relay.metric("zeolite_events_accepted_total{class=\"regular\"}");
     eventually("the flood is copied", || accepted() == 260);
     await_limit(&relay);
@@ -108,6 +109,23 @@ fn flood_through_a_mirror_leaves_half_of_the_history_and_is_not_fetched_again_af
         || relay.find_metric("zeolite_mirror_events_total{mirror=\"copy\",outcome=\"blocked\"}");
     eventually("evicted events are offered again", || refused() > Some(0) || accepted() > 260);
     assert_eq!(accepted(), 260);
+}
+
+#[test]
+fn flood_of_gift_wraps_spread_over_all_users_leaves_half_of_the_history() {
+    let dir = test_dir();
+    let history = history(500);
+    dir.write_lines("history", &history);
+    dir.ok("import history --db db");
+    let relay = dir.serve(&format!("db {LIMIT}"));
+    let mut factory = Factory::new(1);
+    let wrap = |at: usize| {
+        let user = factory.pubkey(1 + at % 20);
+        factory.draft(FRESH + at).kind(1059).at(now()).tag(&["p", &user]).padded_to(6_000).build()
+    };
+    relay.client().publish_all(&Vec::from_iter((0..300).map(wrap)));
+    await_limit(&relay);
+    assert!(count_stored(&dir, "db", &history) >= 250);
 }
 
 #[test]
@@ -124,7 +142,7 @@ fn import_into_a_running_relay_evicts_oldest_first_and_status_says_so() {
 }
 
 #[test]
-fn mentions_by_outsiders_cost_a_personal_relay_no_note_of_its_follows() {
+fn mentions_by_outsiders_cost_a_personal_relay_at_most_a_tenth_of_the_limit() {
     let dir = test_dir();
     let mut factory = Factory::new(1);
     let owner = factory.pubkey(0);
@@ -153,7 +171,8 @@ fn mentions_by_outsiders_cost_a_personal_relay_no_note_of_its_follows() {
     let accepted = || relay.metric("zeolite_events_accepted_total{class=\"regular\"}");
     eventually("the mentions are collected", || accepted() >= 760);
     await_limit(&relay);
-    assert_eq!(count_stored(&dir, "db", &notes), 500);
+    // A tenth of the limit holds 55 notes.
+    assert_eq!(count_stored(&dir, "db", &notes[55..]), 445);
 }
 
 #[test]

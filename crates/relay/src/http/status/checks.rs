@@ -61,10 +61,7 @@ impl HttpState {
         let mut history = self.check_history.lock();
         let now = Instant::now();
         self.monitor.report_faults();
-        problems.set(
-            Condition::SizeLimitTooHigh,
-            machine::disk_warning(&self.config, store.capacity_bytes()),
-        );
+        problems.set(Condition::SizeLimitTooHigh, machine::disk_warning(&self.config, store));
         problems.set(Condition::StoreNearlyFull, nearly_full(&self.config, store));
         problems.set(Condition::SearchStalled, history.search_stall(app, now));
         problems.set(Condition::MirrorDown, history.dead_mirrors(&self.mirrors, now));

@@ -47,8 +47,9 @@ conditions! {
         "Run `check`, then stop the relay and run `repair`, or restore a backup.";
     /// Events are evicted because the disk is full before the size limit is reached.
     DiskPressure: Error = "disk_pressure",
-        "Free disk space or enlarge the disk, or lower `store.events_bytes_max` to fit it.";
-    /// The size limit now keeps far less history than it did before.
+        "Remove other files from the disk, or enlarge it. Evicting or deleting events does not \
+         shrink the store's file.";
+    /// Eviction has halved how far back the history reaches, within a week.
     HistoryShrinking: Error = "history_shrinking",
         "Raise `store.events_bytes_max`, or find the source of the traffic with \
          `admin listtopclients` and `admin listtopauthors`.";
@@ -61,7 +62,7 @@ conditions! {
         "Add a `[[retention]]` rule that names their kinds, so that the size limit can evict them.";
     /// The size limit is higher than the disk can hold.
     SizeLimitTooHigh: Warning = "size_limit_too_high",
-        "Free disk space, or lower `store.events_bytes_max` and reload.";
+        "Remove other files from the disk, enlarge it, or raise `store.map_bytes` if it is set.";
     /// The store has no size limit, and less than a tenth of its capacity is left.
     StoreNearlyFull: Warning = "store_nearly_full",
         "Free disk space, or set `store.events_bytes_max` and reload.";
@@ -79,7 +80,21 @@ conditions! {
     QuotaRejectsUsers: Error = "quota_rejects_users",
         "Raise the limit that is named, `clients.stored_bytes_per_day` or `clients.connections_max`. \
          Behind a proxy, add the proxy to `clients.trusted_proxies` and make it forward client IPs.";
-    /// A proxy forwards no client IPs, so per-IP limits and bans cannot tell its clients apart.
+    /// A proxy does not forward WebSocket handshakes, so its clients cannot connect.
+    ProxyDropsUpgrade: Error = "proxy_drops_upgrade",
+        "Make the proxy use HTTP/1.1 and forward the `Upgrade` and `Connection` headers; see \
+         `docs/tls.md`.";
+    /// Clients cannot authenticate, because the URL that they use is not in `relay.urls`.
+    AuthenticationFails: Error = "authentication_fails",
+        "If that URL is this relay's, add it to `relay.urls`, and reload.";
+    /// Clients arrive through a proxy, and `relay.urls` is not set.
+    PublicUrlMissing: Warning = "public_url_missing",
+        "Set `relay.urls` to the relay's public URL, and reload.";
+    /// The web of trust is empty or too large, so followed people are not members.
+    WebOfTrustIncomplete: Error = "web_of_trust_incomplete",
+        "Publish or mirror the contact lists of `policy.follows_of` to this relay. If the web is \
+         too large, lower `policy.follow_steps`.";
+    /// A proxy is untrusted or forwards no client IPs, so per-IP limits and bans cannot tell its clients apart.
     ProxyHidesClients: Warning = "proxy_hides_clients",
         "Make the proxy set `X-Forwarded-For` (or the header in `clients.address_header`), and list \
          it in `clients.trusted_proxies`.";

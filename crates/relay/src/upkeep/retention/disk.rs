@@ -36,6 +36,11 @@ impl Space {
         self.room < self.headroom() / 2
     }
 
+    /// Whether a file of this size can grow enough to do without eviction.
+    pub(super) fn can_grow(self, (file_bytes, capacity): (u64, u64)) -> bool {
+        capacity.saturating_sub(file_bytes) >= self.reserve + self.headroom()
+    }
+
     pub(super) fn shortfall(self) -> u64 {
         self.headroom().saturating_sub(self.room)
     }
@@ -78,8 +83,7 @@ impl DiskWatch {
         }
         let (file_bytes, capacity) = file();
         // `space` is up to a second old, and another program may have freed the disk since.
-        let has_room_again =
-            capacity.saturating_sub(file_bytes) >= space.reserve + space.headroom();
+        let has_room_again = space.can_grow((file_bytes, capacity));
         // If half of the store does not make room, the history is worth more than the attempt.
         let half = space.stored / 2;
         if has_room_again || capacity < space.reserve + half {

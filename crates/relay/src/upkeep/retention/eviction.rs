@@ -1,11 +1,10 @@
 //! Evicts events rank by rank, until there is enough space.
 
-use std::cell::RefCell;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
 
 use zeolite_proto::{EventRef, KindClass, Seq, Timestamp};
-use zeolite_store::{ReadError, event_bytes};
+use zeolite_store::ReadError;
 
 use super::insiders::Insiders;
 use super::journal::Record;
@@ -22,6 +21,9 @@ const DETECTION_DIVISOR: u64 = 32;
 /// A slice may evict the store's size divided by this beyond what is needed, of events that arrived late.
 const LATE_DIVISOR: u64 = 64;
 
+/// Outsiders' events may keep the size limit divided by this on a full relay.
+const OUTSIDERS_DIVISOR: u64 = 10;
+
 /// Gives the bytes that must still be evicted, from those that this pass has evicted so far.
 pub(super) type Needed<'a> = dyn Fn(u64) -> Result<u64, ReadError> + 'a;
 
@@ -30,7 +32,7 @@ pub(super) type Needed<'a> = dyn Fn(u64) -> Result<u64, ReadError> + 'a;
 pub(super) struct Evictor {
     pub(super) record: Record,
     /// On a personal relay.
-    pub(super) insiders: Option<Insiders>,
+    insiders: Option<Insiders>,
     pub(super) tally: Tally,
     /// Each resumes where it was, so that the events which stay are not read again.
     walks: BTreeMap<(Pressure, Rank), Walk>,
@@ -44,14 +46,19 @@ pub(super) struct Tally {
     pub(super) flood_events: u64,
     pub(super) disk_events: u64,
     pub(super) request_bytes: u64,
-    /// Of ordinary history, and the same weighted by its age in seconds.
-    pub(super) history_bytes: u64,
-    pub(super) history_byte_seconds: f64,
 }
 
 impl Evictor {
     pub(super) fn new(record: Record, insiders: Option<Insiders>) -> Self {
         Self { record, insiders, ..Self::default() }
+    }
+
+    /// The events of a former insider may lie behind the walks over the outsiders' ranks.
+    pub(super) fn set_insiders(&mut self, insiders: Insiders) {
+        if self.insiders.as_ref().is_some_and(|former| former.follows() != insiders.follows()) {
+            self.walks.retain(|(_, rank), _| !rank.is_outsider());
+        }
+        self.insiders = Some(insiders);
     }
 
     /// Call this if events that were handed out may not have been removed.
@@ -76,6 +83,10 @@ impl Run<'_, '_> {
             // The limit does not count their lists.
             strangers.retain(|found| found.charge.permanence == Permanence::Removable);
         }
+        let mut share = self.bytes_max() / OUTSIDERS_DIVISOR;
+        while let Some(spared) = strangers.pop_if(|last| last.charge.bytes <= share) {
+            share -= spared.charge.bytes;
+        }
         let goes_on = self.evict_strangers(&strangers, &needed)?
             && self.evict_by_rank(evictor, pressure, &strangers, &needed)?;
 
@@ -90,6 +101,34 @@ impl Run<'_, '_> {
             Pressure::Disk => evictor.tally.disk_events += self.report.size.events - events_before,
         }
         Ok(goes_on)
+    }
+
+    /// A disk that is too small is the real limit.
+    fn bytes_max(&self) -> u64 {
+        self.pass.retention.bytes_max.unwrap_or(u64::MAX).min(self.report.stored_bytes)
+    }
+
+    /// The bytes of a rank that may be evicted ahead of older events. Messages and the outsiders'
+    /// other events can each count on half of the share, so that neither crowds out the other.
+    fn evictable_bytes(
+        &self,
+        judge: &Judge<'_>,
+        rank: Rank,
+        counted: &HashSet<Seq>,
+    ) -> Result<u64, ReadError> {
+        let (Rank::Outsider | Rank::OutsiderMessage, Some(insiders)) = (rank, judge.insiders)
+        else {
+            return Ok(u64::MAX);
+        };
+        let mut sample = judge.sample()?;
+        sample.retain(|it| {
+            !insiders.contain(&it.author) && !it.is_request && !counted.contains(&it.seq)
+        });
+        let all: u64 = sample.iter().map(|event| event.bytes).sum();
+        sample.retain(|event| event.recipient.is_some() == (rank == Rank::OutsiderMessage));
+        let of_rank: u64 = sample.iter().map(|event| event.bytes).sum();
+        let share = self.bytes_max() / OUTSIDERS_DIVISOR;
+        Ok(all.saturating_sub(share).min(of_rank.saturating_sub(share / 2)))
     }
 
     fn evict_strangers(
@@ -122,19 +161,10 @@ impl Run<'_, '_> {
         }
         let pass = self.pass;
         let Evictor { record, insiders, tally, walks, unsampled_bytes } = evictor;
-        let mut judge = Judge {
-            store: pass.store,
-            retention: pass.retention,
-            pressure,
-            now: pass.now,
-            present: self.present,
-            record,
-            insiders: insiders.as_ref(),
-            known: RefCell::default(),
-        };
+        let judge = Judge::new(pass.store, pass.retention, record, self.present);
+        let mut judge = Judge { pressure, now: pass.now, insiders: insiders.as_ref(), ..judge };
 
-        // A disk that is too small is the real limit.
-        let bytes_max = pass.retention.bytes_max.unwrap_or(u64::MAX).min(self.report.stored_bytes);
+        let bytes_max = self.bytes_max();
         let is_due = |bytes: &u64| bytes + needed_bytes >= bytes_max / DETECTION_DIVISOR;
         if unsampled_bytes.get(&pressure).is_none_or(is_due) {
             unsampled_bytes.insert(pressure, 0);
@@ -160,7 +190,10 @@ impl Run<'_, '_> {
                     none.insert(Walk::new(pass.store, dates, self.present, pass.is_dry)?)
                 }
             };
-            if !self.evict_rank(&judge, rank, walk, &mut counted, tally, needed)? {
+            let evictable = self.evictable_bytes(&judge, rank, &counted)?;
+            let end = self.report.size.bytes.saturating_add(evictable);
+            let needed_of_rank = |evicted| Ok(needed(evicted)?.min(end.saturating_sub(evicted)));
+            if !self.evict_rank(&judge, rank, walk, &mut counted, tally, &needed_of_rank)? {
                 return Ok(false);
             }
             if needed(self.report.size.bytes)? == 0 {
@@ -188,10 +221,9 @@ impl Run<'_, '_> {
             if bytes == 0 {
                 return Ok(false);
             }
-            // Earlier ranks are included, since an event's rank can change behind a walk.
             let time_of = |seq: Seq, event: EventRef<'_>| {
                 let place = judge.place(seq, event)?.filter(|_| !counted.contains(&seq));
-                Ok(place.filter(|place| place.rank <= rank).map(|place| place.time))
+                Ok(place.filter(|place| rank.takes(place.rank)).map(|place| place.time))
             };
             // A small event that has arrived late must not stay in the gap that a newer one has left.
             let late_bytes =
@@ -203,9 +235,6 @@ impl Run<'_, '_> {
                     tally.flood_events += u64::from(rank.is_flood());
                     if rank == Rank::Regular && event.kind().class() != KindClass::Replaceable {
                         reached = Some(time);
-                        let age_s = judge.present.0.saturating_sub(time.0);
-                        tally.history_bytes += event_bytes(event);
-                        tally.history_byte_seconds += event_bytes(event) as f64 * age_s as f64;
                     }
                     slice.bytes < bytes + if is_next_late { late_bytes } else { 0 }
                 })?;

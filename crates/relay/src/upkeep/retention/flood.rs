@@ -7,8 +7,14 @@
 //! Bursts are measured on a logical clock, the latest date seen so far. A backdated event therefore
 //! counts at its arrival, while a mirror that catches up in order looks like the traffic it copies.
 //! A mirror that catches up in any other order fills a [`Gap`].
+//!
+//! Every gift wrap has a fresh key, so a private message to one of the relay's users is judged by
+//! its recipient instead: see [`Inboxes`].
+//!
+//! A fixed daily budget would be simpler, but it evicts from a regular's busy day and from the
+//! catch-up after an outage, and each repeated flood costs its share of the history again.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -47,6 +53,10 @@ const ESTABLISHED_DIVISOR: u64 = 64;
 const DOMINANT_DIVISOR: u64 = 16;
 const DOMINANT_ODDS: u128 = 4;
 
+/// Private messages are a flood if the share of all other events has fallen by this factor. Their
+/// earlier share counts as at least a quarter, so that a relay for messages is protected too.
+const CROWDING_FACTOR: f64 = 3.0;
+
 /// Bounds the work for each event. The oldest flood becomes ordinary history beyond it.
 const FLOODS_MAX: usize = 16;
 
@@ -55,6 +65,8 @@ const FLOODS_MAX: usize = 16;
 pub(super) struct Sampled {
     pub(super) seq: Seq,
     pub(super) author: PubKey,
+    /// Of a private message.
+    pub(super) recipient: Option<PubKey>,
     pub(super) created_at: Timestamp,
     pub(super) arrival: Timestamp,
     /// The time without any arrivals before `arrival`.
@@ -67,8 +79,14 @@ pub(super) struct Sampled {
     pub(super) bytes: u64,
 }
 
-/// Whether a key has a stored event up to a `Seq`.
-pub(super) type IsKnown<'a> = dyn Fn(PubKey, Seq) -> Result<bool, ReadError> + 'a;
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Party {
+    Author(PubKey),
+    Recipient(PubKey),
+}
+
+/// Whether the store knew this party at a `Seq`.
+pub(super) type IsKnown<'a> = dyn Fn(Party, Seq) -> Result<bool, ReadError> + 'a;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Floods {
@@ -85,13 +103,35 @@ struct Flood {
     seqs: (u64, u64),
     dates: (u64, u64),
     /// The first eight bytes of each dominant key.
-    dominant: Vec<u64>,
+    dominant: BTreeSet<u64>,
     /// Keys without an event up to this `Seq` are part of it. `None` if the dominant keys explain it.
     known_through: Option<u64>,
     /// Whether deletion or vanish requests are much of it. Otherwise they are no part of it.
     has_requests: bool,
     /// Whether other events are much of it. Otherwise they are no part of it.
     has_others: bool,
+    #[serde(default)]
+    inboxes: Inboxes,
+}
+
+/// The known recipients whose messages from unknown keys are part of a flood.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Inboxes {
+    /// Messages have crowded out the other events.
+    #[default]
+    All,
+    /// The first eight bytes of each dominant recipient.
+    Only(BTreeSet<u64>),
+}
+
+impl Inboxes {
+    fn contain(&self, recipient: PubKey) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(dominant) => dominant.contains(&prefix(recipient)),
+        }
+    }
 }
 
 /// A sampled event on the logical clock.
@@ -146,6 +186,7 @@ impl Floods {
         &self,
         seq: Seq,
         author: PubKey,
+        recipient: Option<PubKey>,
         created_at: Timestamp,
         is_request: bool,
         is_known: &IsKnown<'_>,
@@ -159,9 +200,12 @@ impl Floods {
                 return Ok(true);
             }
             if let Some(through) = flood.known_through
-                && !is_known(author, Seq(through))?
+                && !is_known(Party::Author(author), Seq(through))?
             {
-                return Ok(true);
+                match recipient.filter(|key| !flood.inboxes.contain(*key)) {
+                    Some(key) if is_known(Party::Recipient(key), Seq(through))? => {}
+                    _ => return Ok(true),
+                }
             }
         }
         Ok(false)
@@ -220,8 +264,10 @@ impl Flood {
         self.seqs = hull(self.seqs, later.seqs);
         self.dates = hull(self.dates, later.dates);
         self.dominant.extend(later.dominant);
-        self.dominant.sort_unstable();
-        self.dominant.dedup();
+        match (&mut self.inboxes, later.inboxes) {
+            (Inboxes::Only(dominant), Inboxes::Only(more)) => dominant.extend(more),
+            (inboxes, _) => *inboxes = Inboxes::All,
+        }
         self.known_through = self.known_through.or(later.known_through);
         self.has_requests |= later.has_requests;
         self.has_others |= later.has_others;
@@ -389,42 +435,71 @@ fn flood_in(
     let earlier = earlier.filter(|row| row.event.is_imported || row.event.seq < early);
     let known_through = earlier.map(|row| row.event.seq.0).max().unwrap_or(0);
 
-    let (before, before_total) = bytes_by_author(history.iter().map(|row| &row.event));
-    let (during, total) = bytes_by_author(events());
-    let mut dominant = Vec::new();
+    let before: Vec<_> = history.iter().map(|row| &row.event).collect();
+    let during: Vec<_> = events().collect();
+    let total = bytes_of(&during, |_| true);
+    let dominant = dominant_keys(&before, &during, |event| Some(event.author));
+    let mut inboxes = Inboxes::Only(dominant_keys(&before, &during, |event| event.recipient));
     let mut dominant_bytes = 0;
     let mut unknown_bytes = 0;
-    for (author, bytes) in during {
-        let earlier = before.get(&author).copied().unwrap_or(0);
-        let odds_now = u128::from(bytes) * u128::from(before_total - earlier);
-        let odds_before = u128::from(earlier) * u128::from(total - bytes);
-        if bytes > total / DOMINANT_DIVISOR && odds_now > DOMINANT_ODDS * odds_before {
-            dominant.push(prefix(author));
-            dominant_bytes += bytes;
-        } else if !is_known(author, Seq(known_through))? {
-            unknown_bytes += bytes;
+    let mut spared_bytes = 0;
+    for event in &during {
+        let is_known = |party| is_known(party, Seq(known_through));
+        if dominant.contains(&prefix(event.author)) {
+            dominant_bytes += event.bytes;
+        } else if !is_known(Party::Author(event.author))? {
+            match event.recipient.filter(|key| !inboxes.contain(*key)) {
+                Some(key) if is_known(Party::Recipient(key))? => spared_bytes += event.bytes,
+                _ => unknown_bytes += event.bytes,
+            }
         }
     }
-    dominant.sort_unstable();
+    if crowd_out_the_rest(spared_bytes, total, &before) {
+        inboxes = Inboxes::All;
+        unknown_bytes += spared_bytes;
+    }
     let known_through = (unknown_bytes > dominant_bytes).then_some(known_through);
     let until = Timestamp(first_arrival.saturating_sub(HISTORY_S_MIN));
     let rate_max = plausible_rate(rows.iter().filter(|row| row.event.arrival <= until));
     seqs.0 = first_unexplained(sample, seqs.0, rate_max, bytes_max / SPARED_DIVISOR);
-    let request_bytes: u64 = events().filter(|it| it.is_request).map(|it| it.bytes).sum();
+    let request_bytes = bytes_of(&during, |event| event.is_request);
     let has_requests = request_bytes > bytes_min / 2;
     let has_others = total - request_bytes > bytes_min / 2;
-    let flood = Flood { seqs, dates, dominant, known_through, has_requests, has_others };
+    let flood = Flood { seqs, dates, dominant, known_through, has_requests, has_others, inboxes };
     Ok((dominant_bytes + unknown_bytes > bytes_min).then_some(flood))
 }
 
-/// Also returns the total.
-fn bytes_by_author<'a>(events: impl Iterator<Item = &'a Sampled>) -> (HashMap<PubKey, u64>, u64) {
-    let mut bytes = HashMap::new();
-    for event in events {
-        *bytes.entry(event.author).or_default() += event.bytes;
+fn dominant_keys(
+    before: &[&Sampled],
+    during: &[&Sampled],
+    key_of: fn(&Sampled) -> Option<PubKey>,
+) -> BTreeSet<u64> {
+    let before_total = bytes_of(before, |_| true);
+    let total = bytes_of(during, |_| true);
+    let mut by_key: HashMap<Option<PubKey>, u64> = HashMap::new();
+    for event in during {
+        *by_key.entry(key_of(event)).or_default() += event.bytes;
     }
-    let total = bytes.values().sum();
-    (bytes, total)
+    by_key.retain(|_, bytes| *bytes > total / DOMINANT_DIVISOR);
+    by_key.retain(|key, bytes| {
+        let earlier = bytes_of(before, |event| key_of(event) == *key);
+        let odds_now = u128::from(*bytes) * u128::from(before_total - earlier);
+        let odds_before = u128::from(earlier) * u128::from(total - *bytes);
+        odds_now > DOMINANT_ODDS * odds_before
+    });
+    by_key.into_keys().flatten().map(prefix).collect()
+}
+
+/// Whether these bytes of messages in a burst of `total` bytes are more than a busy day explains.
+fn crowd_out_the_rest(message_bytes: u64, total: u64, before: &[&Sampled]) -> bool {
+    let rest_before = bytes_of(before, |event| event.recipient.is_none());
+    let share_before = rest_before as f64 / bytes_of(before, |_| true) as f64;
+    let share_now = (total - message_bytes) as f64 / total as f64;
+    CROWDING_FACTOR * share_now < share_before.max(0.25)
+}
+
+fn bytes_of(events: &[&Sampled], is_counted: impl Fn(&Sampled) -> bool) -> u64 {
+    events.iter().filter(|event| is_counted(event)).map(|event| event.bytes).sum()
 }
 
 /// The median time of a burst, unless its events are backdated further than gift wraps may be. An

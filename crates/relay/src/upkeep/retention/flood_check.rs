@@ -1,6 +1,5 @@
 //! Tells which stored events belong to a flood, for a new cluster node that copies the history first.
 
-use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -9,7 +8,7 @@ use zeolite_proto::EventId;
 use zeolite_store::{ReadError, Store};
 
 use super::journal::{Journal, Record};
-use super::judge::{Judge, Pressure, is_request};
+use super::judge::Judge;
 use crate::system::clock;
 
 /// How long one sample of the store is used. A new node asks about a few thousand events at a time.
@@ -32,17 +31,7 @@ impl FloodCheck {
         cached.take_if(|(_, at)| at.elapsed() >= SAMPLE_LIFETIME);
         let needs_sample = cached.is_none();
         let (record, _) = cached.get_or_insert_with(|| (journal.record(), Instant::now()));
-        let now = clock::steady();
-        let mut judge = Judge {
-            store,
-            retention,
-            pressure: Pressure::Limit,
-            now,
-            present: now,
-            record,
-            insiders: None,
-            known: RefCell::default(),
-        };
+        let mut judge = Judge::new(store, retention, record, clock::steady());
         if needs_sample && let Some(bytes_max) = retention.bytes_max {
             judge.detect_flood(bytes_max)?;
         }
@@ -52,7 +41,7 @@ impl FloodCheck {
         let snapshot = store.snapshot()?;
         let is_in_flood = |id| {
             let Some((seq, event)) = snapshot.by_id(id)? else { return Ok(false) };
-            judge.is_in_flood(seq, event.pubkey(), event.created_at(), is_request(event))
+            judge.is_in_flood(seq, event)
         };
         ids.iter().map(is_in_flood).collect()
     }

@@ -9,10 +9,6 @@ use crate::metrics::problems::{Condition, Problems};
 /// How long an eviction counts.
 const WINDOW: Duration = Duration::from_secs(86_400);
 
-/// In a steady state, a day evicts the size limit divided by the events' age in days. History is
-/// shrinking if a day evicts this many times as much, and at least the limit divided by this.
-const SHRINKING_FACTOR: u64 = 3;
-
 /// The evictions of the last day, an hour in each entry.
 #[derive(Default)]
 pub(super) struct Harm {
@@ -28,9 +24,16 @@ impl Harm {
         }
     }
 
+    /// Call this once the disk has space again.
+    pub(super) fn forget_disk(&mut self) {
+        for (_, tally) in &mut self.hours {
+            tally.disk_events = 0;
+        }
+    }
+
     pub(super) fn report(&self, problems: &Problems, bytes_max: u64, exempt_bytes: u64) {
         let day = self.hours.iter().map(|(_, tally)| *tally).fold(Tally::default(), add);
-        let Tally { flood_events, disk_events, history_bytes, history_byte_seconds, .. } = day;
+        let Tally { flood_events, disk_events, .. } = day;
         let limit = in_mib(bytes_max);
 
         let flood = || format!("{flood_events} events of a flood were evicted in the last day");
@@ -43,19 +46,6 @@ impl Harm {
             )
         };
         problems.set(Condition::DiskPressure, (disk_events > 0).then(disk));
-
-        let byte_days = history_byte_seconds / WINDOW.as_secs_f64();
-        let is_shrinking = history_bytes >= bytes_max / SHRINKING_FACTOR
-            && byte_days >= bytes_max as f64 * SHRINKING_FACTOR as f64;
-        let shrinking = || {
-            format!(
-                "{} of history, {:.0} days old on average, was evicted in the last day under a \
-                 limit of {limit}",
-                in_mib(history_bytes),
-                byte_days / history_bytes as f64
-            )
-        };
-        problems.set(Condition::HistoryShrinking, is_shrinking.then(shrinking));
 
         let exempt = || {
             format!(
@@ -78,7 +68,5 @@ fn add(one: Tally, other: Tally) -> Tally {
         flood_events: one.flood_events + other.flood_events,
         disk_events: one.disk_events + other.disk_events,
         request_bytes: one.request_bytes + other.request_bytes,
-        history_bytes: one.history_bytes + other.history_bytes,
-        history_byte_seconds: one.history_byte_seconds + other.history_byte_seconds,
     }
 }

@@ -56,6 +56,10 @@ impl Insiders {
         Ok(Self { policy: policy.clone(), people: collected.people.clone(), follows })
     }
 
+    pub(super) fn follows(&self) -> usize {
+        self.follows.count()
+    }
+
     pub(super) fn contain(&self, key: &PubKey) -> bool {
         self.people.contains(key) || self.follows.contains(key) || self.policy.is_member(key)
     }

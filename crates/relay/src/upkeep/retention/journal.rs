@@ -1,16 +1,20 @@
-//! What eviction remembers across restarts, in `eviction.json`: arrivals and floods.
+//! What eviction remembers across restarts, in `eviction.json`: arrivals, floods, the reach of
+//! the history, and which mirrors have finished their initial sync.
 //!
 //! Losing the file only turns a stored flood into ordinary history, so errors are warnings.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use zeolite_proto::Timestamp;
+use zeolite_proto::{Seq, Timestamp};
 use zeolite_store::Store;
 
 use super::arrivals::{Arrivals, Route};
 use super::flood::Floods;
+use super::reach::Reach;
 use crate::data_dir::{read_json, write_json};
 use crate::system::clock;
 
@@ -23,6 +27,10 @@ const SAVE_PERIOD: Duration = Duration::from_secs(10);
 pub(super) struct Record {
     pub(super) arrivals: Arrivals,
     pub(super) floods: Floods,
+    #[serde(default)]
+    pub(super) reach: Reach,
+    /// A hash of each mirror that has caught up once. `None` in a file of release 0.2.0.
+    synced_mirrors: Option<BTreeSet<String>>,
     /// Set while a relay runs. After a crash, the events beyond the last mark came from the network.
     is_in_use: bool,
 }
@@ -47,6 +55,11 @@ impl Record {
 /// The record of a running relay or mirror.
 pub(crate) struct Journal {
     store: Store,
+    /// The newest event when the journal was opened.
+    pub(super) start: Seq,
+    /// Mirrors have run under a release that did not record them. They must not bring an evicted
+    /// flood back as an import.
+    has_unrecorded_mirrors: bool,
     state: Mutex<State>,
 }
 
@@ -57,9 +70,9 @@ struct State {
 }
 
 /// See [`Journal::begin_import`].
-pub(crate) struct Import<'a>(&'a Journal);
+pub(crate) struct Import(Arc<Journal>);
 
-impl Drop for Import<'_> {
+impl Drop for Import {
     fn drop(&mut self) {
         self.0.note_arrivals();
         self.0.state.lock().imports_running -= 1;
@@ -74,16 +87,40 @@ impl Journal {
     }
 
     pub(crate) fn open(store: &Store) -> Self {
-        let record = Record { is_in_use: true, ..Record::read(store, clock::steady()) };
+        let mut record = Record { is_in_use: true, ..Record::read(store, clock::steady()) };
+        let has_unrecorded_mirrors = record.synced_mirrors.is_none()
+            && Self::exists(store)
+            && store.dir().join("mirrors").exists();
+        if !has_unrecorded_mirrors {
+            record.synced_mirrors.get_or_insert_default();
+        }
         let state = Mutex::new(State { record, imports_running: 0, saved: None });
-        Self { store: store.clone(), state }
+        Self { store: store.clone(), start: store.last_seq(), has_unrecorded_mirrors, state }
     }
 
     /// Records what is stored as the operator's own, until the result is dropped.
-    pub(crate) fn begin_import(&self) -> Import<'_> {
+    pub(crate) fn begin_import(self: &Arc<Self>) -> Import {
         self.note_arrivals();
         self.state.lock().imports_running += 1;
-        Import(self)
+        Import(Arc::clone(self))
+    }
+
+    pub(crate) fn is_synced(&self, mirror: &str) -> bool {
+        let state = self.state.lock();
+        self.has_unrecorded_mirrors
+            || state.record.synced_mirrors.as_ref().is_some_and(|synced| synced.contains(mirror))
+    }
+
+    pub(crate) fn note_synced(&self, mirror: &str) {
+        let mut state = self.state.lock();
+        if state.record.synced_mirrors.get_or_insert_default().insert(mirror.to_owned()) {
+            state.saved = None;
+        }
+    }
+
+    /// Where the stored history began at the last pass.
+    pub(crate) fn history_since(&self) -> Option<Timestamp> {
+        self.state.lock().record.reach.since
     }
 
     pub(super) fn note_arrivals(&self) {
@@ -98,8 +135,11 @@ impl Journal {
         self.state.lock().record.clone()
     }
 
-    pub(super) fn set_floods(&self, floods: &Floods) {
-        self.state.lock().record.floods.clone_from(floods);
+    /// Takes what a pass has found.
+    pub(super) fn update(&self, found: &Record) {
+        let record = &mut self.state.lock().record;
+        record.floods.clone_from(&found.floods);
+        record.reach.clone_from(&found.reach);
     }
 
     /// Writes the file if it has changed and the last write is long enough ago.

@@ -8,16 +8,13 @@ use zeolite_proto::{EventRef, Filter, Kind, KindClass, PubKey, Seq, Timestamp};
 use zeolite_store::{ReadError, Scan, SliceBudget, Store, event_bytes};
 
 use super::arrivals::Route;
-use super::flood::Sampled;
+use super::flood::{Party, Sampled};
 use super::insiders::Insiders;
 use super::journal::Record;
-use super::order::{Facts, Place, place};
+use super::order::{Facts, Place, place, recipient};
 
-/// A sample covers about this much of the store: some thousand events of the usual size.
-const SAMPLE_BYTES: u64 = 2 << 20;
-
-/// With fewer events, as in a store of large ones, the sample is taken again more densely.
-const SAMPLE_EVENTS_MIN: usize = 1_024;
+/// A larger store is sampled, which leaves at least a third as many events.
+const SAMPLE_EVENTS_MAX: u64 = 4_096;
 
 /// Answers that are cached, in 3 MB. A flood of fresh keys asks about each key once or twice.
 const KNOWN_KEYS_MAX: usize = 1 << 15;
@@ -47,10 +44,30 @@ pub(super) struct Judge<'a> {
     pub(super) record: &'a mut Record,
     /// On a personal relay.
     pub(super) insiders: Option<&'a Insiders>,
-    pub(super) known: RefCell<HashMap<(PubKey, Seq), bool>>,
+    pub(super) known: RefCell<HashMap<(Party, Seq), bool>>,
 }
 
-impl Judge<'_> {
+impl<'a> Judge<'a> {
+    /// For the size limit, at a time when the clock is trusted.
+    pub(super) fn new(
+        store: &'a Store,
+        retention: &'a Retention,
+        record: &'a mut Record,
+        now: Timestamp,
+    ) -> Self {
+        let known = RefCell::default();
+        Self {
+            store,
+            retention,
+            pressure: Pressure::Limit,
+            now,
+            present: now,
+            record,
+            insiders: None,
+            known,
+        }
+    }
+
     /// `None` if the event is not to be evicted.
     pub(super) fn place(&self, seq: Seq, event: EventRef<'_>) -> Result<Option<Place>, ReadError> {
         if !self.may_evict(event) || (self.pressure == Pressure::Requests && !is_request(event)) {
@@ -61,7 +78,7 @@ impl Judge<'_> {
             now: self.present,
             arrival: self.arrival(seq).0,
             is_outsider: self.insiders.is_some_and(|insiders| !insiders.contain(&author)),
-            is_in_flood: self.is_in_flood(seq, author, event.created_at(), is_request(event))?,
+            is_in_flood: self.is_in_flood(seq, event)?,
             author_active: None,
         };
         if is_request(event) && !facts.is_in_flood {
@@ -69,38 +86,43 @@ impl Judge<'_> {
         }
         if is_list(event) {
             let count = if facts.is_in_flood { LIST_AUTHOR_EVENTS } else { 1 };
-            for (seq, date) in self.newest_by(author, self.store.last_seq(), count)? {
+            for (seq, date) in
+                self.newest(Filter::new().authors([author]), self.store.last_seq(), count)?
+            {
                 facts.author_active = facts.author_active.max(Some(date.min(self.arrival(seq).0)));
                 facts.is_in_flood =
-                    facts.is_in_flood && self.is_in_flood(seq, author, date, false)?;
+                    facts.is_in_flood && self.matches_flood(seq, author, None, date, false)?;
             }
         }
         Ok(Some(place(event, facts)))
     }
 
-    pub(super) fn is_in_flood(
+    pub(super) fn is_in_flood(&self, seq: Seq, event: EventRef<'_>) -> Result<bool, ReadError> {
+        self.matches_flood(
+            seq,
+            event.pubkey(),
+            recipient(event),
+            event.created_at(),
+            is_request(event),
+        )
+    }
+
+    fn matches_flood(
         &self,
         seq: Seq,
         author: PubKey,
+        recipient: Option<PubKey>,
         date: Timestamp,
         is_request: bool,
     ) -> Result<bool, ReadError> {
         let is_known = |key, through| self.is_known(key, through);
-        Ok(self.record.floods.contain(seq, author, date, is_request, &is_known)?
+        Ok(self.record.floods.contain(seq, author, recipient, date, is_request, &is_known)?
             && self.arrival(seq).1 == Route::Network)
     }
 
     /// Looks for a new flood, or for more of a known one.
     pub(super) fn detect_flood(&mut self, bytes_max: u64) -> Result<(), ReadError> {
-        let mut stride = self.store.stored_bytes()? / SAMPLE_BYTES;
-        let sample = loop {
-            // An even stride could fall in step with two alternating senders.
-            let sample = self.sample(stride | 1)?;
-            if sample.len() >= SAMPLE_EVENTS_MIN || stride <= 1 {
-                break sample;
-            }
-            stride /= 8;
-        };
+        let sample = self.sample()?;
         let mut floods = self.record.floods.clone();
         floods.detect(&sample, bytes_max, &|key, through| self.is_known(key, through))?;
         self.record.floods = floods;
@@ -121,8 +143,12 @@ impl Judge<'_> {
         self.record.arrivals.of(seq).unwrap_or((self.present, Route::Network))
     }
 
-    /// The evictable events whose `Seq` is a multiple of `stride`.
-    fn sample(&self, stride: u64) -> Result<Vec<Sampled>, ReadError> {
+    /// A sample of the evictable events, in order of arrival.
+    pub(super) fn sample(&self) -> Result<Vec<Sampled>, ReadError> {
+        // Rounding keeps the same events in the sample, and so in the page cache. An even stride
+        // could fall in step with two alternating senders.
+        let stride =
+            self.store.stored_events()?.div_ceil(SAMPLE_EVENTS_MAX).next_power_of_two() | 1;
         let last = self.store.last_seq();
         let mut sample = Vec::new();
         let mut next = stride;
@@ -139,6 +165,7 @@ impl Judge<'_> {
                         sample.push(Sampled {
                             seq,
                             author: event.pubkey(),
+                            recipient: recipient(event),
                             created_at: event.created_at(),
                             arrival,
                             silence_s: self.record.arrivals.silence_before(seq),
@@ -157,28 +184,37 @@ impl Judge<'_> {
         Ok(sample)
     }
 
-    fn is_known(&self, key: PubKey, through: Seq) -> Result<bool, ReadError> {
+    fn is_known(&self, party: Party, through: Seq) -> Result<bool, ReadError> {
         let mut known = self.known.borrow_mut();
-        if let Some(is_known) = known.get(&(key, through)) {
+        if let Some(is_known) = known.get(&(party, through)) {
             return Ok(*is_known);
         }
         if known.len() >= KNOWN_KEYS_MAX {
             known.clear();
         }
-        let is_known = !self.newest_by(key, through, 1)?.is_empty();
-        known.insert((key, through), is_known);
+        let exists =
+            |filter, through| self.newest(filter, through, 1).map(|found| !found.is_empty());
+        let is_known = match party {
+            Party::Author(key) => exists(Filter::new().authors([key]), through)?,
+            // Any event by the recipient counts, since a busy day can evict all the earlier ones.
+            Party::Recipient(key) => {
+                exists(Filter::new().authors([key]), self.store.last_seq())?
+                    || exists(Filter::new().tag('p', [key]), through)?
+                    || exists(Filter::new().tag('h', [key]), through)?
+            }
+        };
+        known.insert((party, through), is_known);
         Ok(is_known)
     }
 
-    /// The key's stored events with the latest dates, among those up to `through`.
-    fn newest_by(
+    /// The stored matches with the latest dates, among those up to `through`.
+    fn newest(
         &self,
-        key: PubKey,
+        filter: Filter,
         through: Seq,
         count: u64,
     ) -> Result<Vec<(Seq, Timestamp)>, ReadError> {
-        let filter = Filter::new().authors([key]).limit(count);
-        let mut scan = Scan::of_everything(self.store, &[filter]).up_to(through);
+        let mut scan = Scan::of_everything(self.store, &[filter.limit(count)]).up_to(through);
         let mut newest = Vec::new();
         scan.slice(self.present, SliceBudget::UNLIMITED, &mut |seq, event| {
             newest.push((seq, event.created_at()));

@@ -5,19 +5,20 @@
 //! `docs/reference/retention.md` has the same list in the operator's terms.
 
 use zeolite_policy::has_own_key;
-use zeolite_proto::{EventRef, Timestamp};
+use zeolite_proto::{EventRef, Kind, PubKey, TagStr, Timestamp};
 
 /// Seconds for which a gift wrap may be younger than it claims, in addition to the two days of NIP-59.
 const CLOCK_ERROR_S: u64 = 3_600;
 
-/// Events of an earlier rank are all evicted before any of a later one.
+/// Events of an earlier rank are evicted before any of a later one, except for the outsiders' share
+/// of the size limit, which goes by age with the regular events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
     /// Part of a flood, and by an outsider.
     OutsiderFlood,
     /// Mentions, replies and context that a personal relay has collected from outsiders.
     Outsider,
-    /// Gift wraps on a personal relay. Their one-time keys hide whether a friend sent them.
+    /// Private messages on a personal relay. One-time keys hide whether a friend sent them.
     OutsiderMessage,
     Flood,
     Regular,
@@ -33,6 +34,12 @@ impl Rank {
 
     pub(super) fn is_outsider(self) -> bool {
         self < Self::Flood
+    }
+
+    /// Whether a walk over this rank evicts an event of `other`. The last one takes all ranks, since
+    /// an event's rank can change behind a walk.
+    pub(super) fn takes(self, other: Self) -> bool {
+        other == self || other == Self::OutsiderFlood || self == Self::Regular
     }
 }
 
@@ -58,7 +65,7 @@ pub(super) struct Facts {
 pub(super) fn place(event: EventRef<'_>, facts: Facts) -> Place {
     let rank = match (facts.is_outsider, facts.is_in_flood) {
         (true, true) => Rank::OutsiderFlood,
-        (true, false) if has_own_key(event.kind()) => Rank::OutsiderMessage,
+        (true, false) if recipient(event).is_some() => Rank::OutsiderMessage,
         (true, false) => Rank::Outsider,
         (false, true) => Rank::Flood,
         (false, false) => Rank::Regular,
@@ -72,6 +79,17 @@ pub(super) fn place(event: EventRef<'_>, facts: Facts) -> Place {
         None => event.created_at().min(facts.arrival),
     };
     Place { rank, time }
+}
+
+/// The person or the group chat that a private message is for.
+pub(super) fn recipient(event: EventRef<'_>) -> Option<PubKey> {
+    if !has_own_key(event.kind()) && event.kind() != Kind::DIRECT_MESSAGE {
+        return None;
+    }
+    event.letter_tags().find_map(|tag| match tag {
+        (b'p' | b'h', TagStr::Hex(key)) => Some(PubKey(*key)),
+        _ => None,
+    })
 }
 
 #[cfg(test)]
@@ -106,7 +124,12 @@ mod tests {
             ("new gift wrap that is backdated", 1059, NOW - 2 * DAY, plain),
         ];
         let places = line.map(|(name, kind, date, facts)| {
-            let json = Factory::unsigned(1).draft(0).kind(kind).at(date).json();
+            let json = Factory::unsigned(1)
+                .draft(0)
+                .kind(kind)
+                .at(date)
+                .tag(&["p", &"ab".repeat(32)])
+                .json();
             (place(EventParser::new().parse(&json).unwrap().view(), facts), name)
         });
         for [earlier, later] in places.array_windows() {

@@ -18,6 +18,7 @@ use super::eviction::Evictor;
 use super::floor::FloorKeeper;
 use super::harm::Harm;
 use super::insiders::Insiders;
+use super::judge::Judge;
 use super::pace::Pace;
 use super::{
     Cause, Collected, Context, EvictedHandover, Journal, Pass, Report, Slice, Start, exempt_excess,
@@ -29,6 +30,7 @@ use crate::limits::{
     PURGE_SLICE_EVENTS, RETENTION_LAST_PASS_MAX, RETENTION_OVERDRAFT_FRACTION, RETENTION_POLL,
 };
 use crate::metrics::Metrics;
+use crate::metrics::problems::Condition;
 use crate::system::clock::{self, DeletionClock};
 use crate::upkeep::strangers::{Listed, StrangerList};
 
@@ -150,11 +152,17 @@ impl RetentionThread {
         self.brake.borrow_mut().set(None);
         state.floor.save();
         if let Some(journal) = &self.journal {
-            journal.set_floods(&state.evictor.record.floods);
+            let loss =
+                state.evictor.record.reach.loss(self.policy.current().floor, clock::steady());
+            self.metrics.problems.set(Condition::HistoryShrinking, loss);
+            journal.update(&state.evictor.record);
             journal.save();
         }
         let tally = mem::take(&mut state.evictor.tally);
         state.harm.add(tally, Instant::now());
+        if Space::of(&self.store).can_grow(self.file()) {
+            state.harm.forget_disk();
+        }
         let mut evicted_bytes = 0;
         match passed {
             Ok(report) => {
@@ -187,8 +195,12 @@ impl RetentionThread {
         if state.retention.bytes_max.is_none() {
             return 0;
         }
-        let file = || (self.store.file_bytes() as u64, self.store.capacity_bytes() as u64);
-        state.disk.allowance(Space::of(&self.store), self.demand(), file)
+        state.disk.allowance(Space::of(&self.store), self.demand(), || self.file())
+    }
+
+    /// The size of the store's file, and the size to which it can grow.
+    fn file(&self) -> (u64, u64) {
+        (self.store.file_bytes() as u64, self.store.capacity_bytes() as u64)
     }
 
     /// False if the relay stops.
@@ -295,10 +307,13 @@ impl RetentionThread {
         let present = clock::steady();
         if let Some(journal) = &self.journal {
             evictor.record = journal.record();
+            let sample =
+                Judge::new(&self.store, retention, &mut evictor.record, present).sample()?;
+            evictor.record.reach.note(&sample, self.policy.current().floor, journal.start, present);
         }
         if let Some(collected) = &self.collected {
             let policy = Arc::clone(&self.policy.current());
-            evictor.insiders = Some(Insiders::read(&self.store, collected, &policy, present)?);
+            evictor.set_insiders(Insiders::read(&self.store, collected, &policy, present)?);
         }
         let from = Start::default();
         let pass = Pass { store: &self.store, retention, from, now, is_dry: false };

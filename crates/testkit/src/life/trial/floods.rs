@@ -74,11 +74,14 @@ impl Trial {
         }
 
         let stored = self.settle();
+        // Outsiders may keep a tenth of the size limit, give or take one event on each side.
+        let outsiders_share =
+            0.11 * self.site.bytes_max as f64 / self.people.bytes(self.history.keys()) as f64;
         let lost = self.forget_lost(&stored);
         let harm = format!("{flood:?} has cost {:.1} % of the history", 100.0 * lost);
         let is_by_regular = flood.key.is_some_and(|key| REGULARS.contains(&key));
         let may_cost_half = self.plan.purpose == Purpose::Public || is_by_regular;
-        if lost > if may_cost_half { 0.5 } else { 0.0 } {
+        if lost > if may_cost_half { 0.5 } else { outsiders_share } {
             self.breach(Guarantee::History, &harm);
         }
         if lost > ALARMING_LOSS && !is_reported {

@@ -157,6 +157,15 @@ impl Trial {
         self.people.write(key, 1, created_at, json!([]), &text)
     }
 
+    /// NIP-59: a one-time key, and a date up to two days in the past.
+    pub(super) fn gift_wrap(&mut self, recipient: usize) -> Number {
+        let key = self.people.fresh_key();
+        let created_at = self.now() - self.rng.random_range(0..2 * DAY);
+        let tags = json!([self.people.mention(recipient)]);
+        let text = ".".repeat(self.draw_size());
+        self.people.write(key, 1059, created_at, tags, &text)
+    }
+
     pub(super) fn draw_user(&mut self) -> usize {
         if self.plan.purpose != Purpose::Public || self.rng.random_ratio(1, 5) {
             return self.rng.random_range(REGULARS);
@@ -175,12 +184,7 @@ impl Trial {
         while self.people.bytes(&numbers) < bytes {
             let user = self.draw_user();
             numbers.push(if self.rng.random_ratio(wraps_percent, 100) {
-                // NIP-59: a one-time key, and a date up to two days in the past.
-                let key = self.people.fresh_key();
-                let created_at = now - self.rng.random_range(0..2 * DAY);
-                let tags = json!([self.people.mention(user)]);
-                let text = ".".repeat(self.draw_size());
-                self.people.write(key, 1059, created_at, tags, &text)
+                self.gift_wrap(user)
             } else {
                 self.long_note(user, now)
             });

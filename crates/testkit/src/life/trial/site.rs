@@ -77,12 +77,17 @@ impl Site {
         };
         site.machine.create_disk(DISK_BYTES);
         if plan.has_upstream {
-            let line = "serve --db upstream --listen 127.0.0.1:0 --set search.enabled=false";
-            site.machine.dir.write("upstream.toml", "auth.private_kinds = []");
-            let mut command = site.machine.command(&format!("{line} --config upstream.toml"));
-            site.upstream = Some(RelayProcess::start(&mut command));
+            site.start_upstream();
         }
         site
+    }
+
+    /// Returns its URL.
+    pub(super) fn start_upstream(&mut self) -> String {
+        let line = "serve --db upstream --listen 127.0.0.1:0 --set search.enabled=false";
+        self.machine.dir.write("upstream.toml", "auth.private_kinds = []");
+        let mut command = self.machine.command(&format!("{line} --config upstream.toml"));
+        self.upstream.insert(RelayProcess::start(&mut command)).url.clone()
     }
 
     /// Runs `init`. Only ports and the size limit are overridden, and only through the environment.

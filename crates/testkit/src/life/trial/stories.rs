@@ -30,6 +30,10 @@ impl Trial {
         // Gift wraps that come through a mirror are no member's.
         let is_personal = self.plan.purpose == Purpose::Personal;
         let wraps_percent = if is_personal { 0 } else { self.pick(&[0, 20, 70]) };
+        self.run_traffic_with_wraps(batches, fill_s, wraps_percent);
+    }
+
+    pub(super) fn run_traffic_with_wraps(&mut self, batches: u64, fill_s: u64, wraps_percent: u32) {
         self.note(format_args!(
             "{batches} batches with {wraps_percent} % gift wraps, the limit in {fill_s} s"
         ));
@@ -138,13 +142,14 @@ impl Trial {
             let what = format!("a foreign file has cost {:.0} % of the history", 100.0 * lost);
             self.breach(Guarantee::Unattended, what);
         }
-        if can_make_room {
-            self.operator_takes_advised_limit();
-        }
+        self.check_advised_limit();
         self.note("the foreign file is removed");
         fs::remove_file(path).expect("the file is ours");
         self.skip(61);
         self.skip(61);
+        if self.site.run("status").stdout.contains("disk_pressure") {
+            self.breach(Guarantee::Status, "the disk is still reported as full");
+        }
     }
 
     /// Publishes a note each minute until one is accepted. Returns the rejection of the third.
@@ -161,19 +166,13 @@ impl Trial {
         rejections
     }
 
-    /// If a restarted relay proposes a lower size limit, it works with that limit.
-    fn operator_takes_advised_limit(&mut self) {
-        self.site.restart();
+    /// A lower size limit frees no disk space, so `status` must not advise one that evicts events.
+    fn check_advised_limit(&mut self) {
         let status = self.site.run("status").stdout;
-        let advice = status.split_once("lower the limit to about \"");
-        let Some(bytes) = advice.and_then(|(_, rest)| read_mib(rest)) else { return };
-        self.note(format_args!("as advised, the limit becomes {bytes} bytes"));
-        self.site.set_limit(bytes);
-        self.site.restart();
-        let stored = self.settle();
-        self.forget_lost(&stored);
-        self.check_profiles(&stored);
-        let rejections = self.writer_tries_for_minutes();
-        self.expect_no_rejection(&rejections);
+        let advised = status.split_once(" about \"").and_then(|(_, rest)| read_mib(rest));
+        let evicts = advised.is_some_and(|bytes| bytes < self.people.bytes(&self.stored()));
+        if evicts || status.contains("lower `store.events_bytes_max`") {
+            self.breach(Guarantee::Status, format!("status advises a lower limit: {status}"));
+        }
     }
 }

@@ -342,3 +342,24 @@ fn traffic_that_stays_high_for_four_days_becomes_normal() {
         assert_eq!(store.count_through(Seq(LIMIT)), 0);
     });
 }
+
+#[test]
+fn flood_in_a_file_of_release_0_2_0_is_still_evicted_first() {
+    let mut store = Bounded::with_room_for(100);
+    store.add(NOTE, OLD..OLD + 100);
+    store.add_by((0..10).map(|_| (999, NOTE, NOW)));
+    let flood = serde_json::json!({
+        "seqs": [101, 110], "dates": [NOW, NOW], "dominant": [999], "known_through": null,
+        "has_requests": false, "has_others": true,
+    });
+    let file = serde_json::json!({
+        "version": 1,
+        "arrivals": [[100, OLD + 100, "operator"], [110, NOW, "network"]],
+        "floods": {"list": [flood], "series": [NOW, NOW], "accepted_through": 0},
+        "is_in_use": false,
+    });
+    std::fs::write(store.store.dir().join("eviction.json"), file.to_string()).unwrap();
+    store.evictor.record = Record::read(&store.store, Timestamp(NOW));
+    store.pass(|_, _| {});
+    assert_eq!(store.dates(), Vec::from_iter(OLD..OLD + 100));
+}

@@ -1,0 +1,156 @@
+//! What goes wrong on the first day of a deployment: the proxy, the public URL and the owner's upload.
+
+use serde_json::{Value, json};
+use zeolite_testkit::{Factory, RelayProcess, TestDir, WsClient, eventually, exchange, id_of};
+
+use crate::support::{TIME, test_dir};
+
+const URL: &str = "wss://relay.example";
+const UPGRADE: &str = "Upgrade: websocket\r\nConnection: upgrade\r\n";
+const FORWARDED: &str = "X-Forwarded-For: 203.0.113.7\r\n";
+
+#[track_caller]
+fn await_conditions(dir: &TestDir, expected: &[&str]) {
+    eventually(&format!("the problems are {expected:?}"), || {
+        let status = dir.run("status --db db --json").json();
+        let problems = status["problems"].as_array().expect("a list").iter();
+        let conditions = problems.filter_map(|problem| problem["condition"].as_str());
+        conditions
+            .filter(|it| !["metrics_public", "rate_limits_missing"].contains(it))
+            .eq(expected.iter().copied())
+    });
+}
+
+fn handshake(relay: &RelayProcess, headers: &str) {
+    let key = "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13";
+    exchange(&mut relay.raw(), format!("GET / HTTP/1.1\r\nHost: x\r\n{headers}{key}\r\n\r\n"));
+}
+
+/// Authenticates with each key on one connection.
+fn log_in(relay: &RelayProcess, keys: &[usize], url: &str) {
+    let mut client = relay.client();
+    let challenge = client.challenge();
+    for key in keys {
+        client.send(&json!(["AUTH", Factory::new(1).login(*key, url, &challenge)]));
+        assert_eq!(client.recv()[2], url == URL);
+    }
+}
+
+/// The relay of `init personal`, whose owner is key 0.
+fn serve_personal(dir: &TestDir, flags: &str) -> RelayProcess {
+    let owner = Factory::new(1).pubkey(0);
+    dir.ok(&format!("init personal --domain {URL} --owner {owner} --from ws://127.0.0.1:1"));
+    let metrics = zeolite_testkit::free_port();
+    dir.serve(&format!("db --config relay.toml --set metrics.listen=127.0.0.1:{metrics} {flags}"))
+}
+
+#[test]
+fn dropped_upgrades_and_wrong_urls_are_problems_unless_one_stray_client_causes_them() {
+    let dir = test_dir();
+    let relay = dir.serve(&format!(
+        "db --set relay.urls={URL} --set clients.trusted_proxies=127.0.0.1 --set auth.hold_ms_max=0"
+    ));
+    let wrong_url = "wss://other.example/\nforged line";
+    for _ in 0..4 {
+        log_in(&relay, &[1, 2, 3], wrong_url);
+    }
+    (0..3).for_each(|_| handshake(&relay, "Connection: close\r\n"));
+    await_conditions(&dir, &["proxy_drops_upgrade"]);
+
+    (2..4).for_each(|key| log_in(&relay, &[key], wrong_url));
+    (0..4).for_each(|_| handshake(&relay, FORWARDED));
+    await_conditions(&dir, &["authentication_fails"]);
+    let status = dir.run("status --db db").stdout;
+    assert!(status.contains("degraded") && status.contains(&format!("{wrong_url:?}")), "{status}");
+
+    log_in(&relay, &[1], URL);
+    await_conditions(&dir, &[]);
+}
+
+#[test]
+fn proxy_in_front_of_a_relay_without_settings_is_reported() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    (0..3).for_each(|_| handshake(&relay, &format!("{UPGRADE}{FORWARDED}")));
+    await_conditions(&dir, &["public_url_missing", "proxy_hides_clients"]);
+}
+
+#[test]
+fn owner_who_is_locked_out_alone_is_reported() {
+    let dir = test_dir();
+    let relay = serve_personal(&dir, "--set auth.hold_ms_max=0");
+    (0..3).for_each(|_| log_in(&relay, &[0], "wss://www.relay.example"));
+    await_conditions(&dir, &["authentication_fails"]);
+}
+
+#[test]
+fn empty_web_of_trust_is_a_problem_until_a_contact_list_arrives() {
+    let dir = test_dir();
+    let mut factory = Factory::new(1);
+    let [root, friend] = [0, 1].map(|key| factory.pubkey(key));
+    let relay =
+        dir.serve(&format!("db --set policy.authors_only=true --set policy.follows_of={root}"));
+    await_conditions(&dir, &["web_of_trust_incomplete"]);
+    relay.client().publish(&factory.draft(0).kind(3).tag(&["p", &friend]).build());
+    await_conditions(&dir, &[]);
+}
+
+#[test]
+fn event_rate_spares_the_owner_but_not_forgers_or_mentions() {
+    let dir = test_dir();
+    let relay = serve_personal(&dir, "--set clients.events_burst=5 --set clients.events_per_s=1");
+    let mut factory = Factory::new(1);
+    let notes: Vec<_> = (0..60).map(|at| factory.note(0, TIME + at, "x")).collect();
+    relay.client().publish_all(&notes);
+
+    let is_limited = |mut client: WsClient, event: &Value| {
+        (0..60).any(|_| client.try_publish(event).unwrap().1.starts_with("rate-limited:"))
+    };
+    let mut forged = factory.note(0, TIME, "forged");
+    forged["sig"] = notes[0]["sig"].clone();
+    assert!(is_limited(relay.client(), &forged));
+    let owner = factory.pubkey(0);
+    assert!(is_limited(relay.client(), &factory.draft(1).tag(&["p", &owner]).build()));
+}
+
+#[test]
+fn accepting_mentions_with_a_quota_of_zero_causes_a_warning() {
+    let dir = test_dir();
+    let log = serve_personal(&dir, "--set policy.accept_mentions=true").log();
+    assert!(log.contains("no effect while policy.stranger_events_bytes_max is 0"), "{log}");
+}
+
+#[test]
+fn neg_open_takes_an_array_of_one_filter() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    let mut client = relay.client();
+    let events = [1, 7].map(|kind| Factory::new(1).draft(0).kind(kind).build());
+    client.publish_all(&events);
+    client.send(&json!(["NEG-OPEN", "n", [{"kinds": [7]}], "6100000200"]));
+    client.expect(json!(["NEG-MSG", "n", format!("6100000201{}", id_of(&events[1]))]));
+}
+
+#[test]
+fn metric_counts_the_stored_events() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    let events = [1, 7, 7].map(|kind| Factory::new(1).draft(0).kind(kind).build());
+    dir.write_lines("events", &events);
+    dir.ok("import events --db db");
+    assert_eq!(relay.metric("zeolite_stored_events"), 2);
+    dir.ok(r#"delete {"kinds":[7]} --db db"#);
+    relay.await_metric("zeolite_stored_events", 1);
+}
+
+#[test]
+fn init_of_the_compose_guide_limits_rates_size_and_lists() {
+    let mut guide = include_str!("../../../../docs/install.md").lines();
+    let line = guide.find_map(|line| line.strip_prefix("docker compose run --rm relay ")).unwrap();
+    let dir = test_dir();
+    dir.ok(&line.replace("npub1..", &Factory::new(1).pubkey(0)));
+    let config: Value = toml::from_str(&dir.ok("config --config relay.toml").stdout).unwrap();
+    for setting in ["/clients/events_per_s", "/store/events_bytes_max", "/retention/1/kinds"] {
+        assert!(config.pointer(setting).is_some(), "{setting} in {config}");
+    }
+}

@@ -1,0 +1,72 @@
+//! A directory whose `data.mdb` belongs to another relay.
+
+use std::fs;
+
+use heed::types::Bytes;
+use heed::{CommitOrAbort, DatabaseFlags, EnvOpenOptions};
+use zeolite_testkit::{Factory, RelayProcess, TestDir};
+
+use crate::support::{TIME, test_dir};
+
+/// Adds tables to the file in `db`. Like strfry's, they are not sorted by their keys' first bytes.
+#[allow(unsafe_code, reason = "LMDB maps a file")]
+fn add_tables(dir: &TestDir, names: &[&str]) -> heed::Result<()> {
+    fs::create_dir_all(dir.path("db"))?;
+    // SAFETY: no other process has the file open.
+    let env = unsafe { EnvOpenOptions::new().max_dbs(8).open(dir.path("db"))? };
+    let created = env.create_databases_and_commit(env.write_txn()?, |opener, txn| {
+        for name in names {
+            let mut options = opener.database_options().types::<Bytes, Bytes>();
+            let table = options.name(name).flags(DatabaseFlags::REVERSE_KEY).create(txn)?;
+            for number in 0..300_u64 {
+                table.put(txn, &number.to_le_bytes(), b"an event")?;
+            }
+        }
+        Ok(CommitOrAbort::<(), ()>::Commit(()))
+    });
+    created.map(drop)
+}
+
+#[test]
+fn every_command_refuses_it_unchanged_and_explains_how_to_migrate() {
+    for tables in [&["rasgueadb_defaultDb__Event"][..], &["events", "meta"]] {
+        let dir = test_dir();
+        add_tables(&dir, tables).unwrap();
+        let read = || ["db/data.mdb", "db/lock.mdb"].map(|name| fs::read(dir.path(name)).unwrap());
+        let before = read();
+        let served = RelayProcess::try_start(&mut dir.command("--listen 127.0.0.1:0 --db db"));
+        let mut errors = vec![served.err().expect("the relay does not start")];
+        for command in [
+            "import",
+            "check",
+            "repair out",
+            "compact out",
+            "backup out",
+            "export",
+            "export --salvage",
+            "status",
+        ] {
+            let ran = dir.run(&format!("{command} --db db"));
+            assert_eq!(ran.code, 1, "{command}: {ran:?}");
+            errors.push(ran.stderr);
+        }
+        for error in errors {
+            assert_eq!(error.matches("docs/migration.md").count(), 1, "{error}");
+        }
+        assert!(read() == before && !dir.path("out/data.mdb").exists());
+    }
+}
+
+#[test]
+fn shared_file_opens_and_check_and_repair_name_the_other_tables() {
+    let dir = test_dir();
+    dir.write_lines("note", &[Factory::new(1).note(0, TIME, "x")]);
+    dir.ok("import note --db db");
+    add_tables(&dir, &["their_events"]).unwrap();
+    dir.ok("import note --db db");
+    assert_eq!(dir.export("db").len(), 1);
+    assert!(dir.ok("check --db db").stderr.contains("their_events"));
+    let repair = dir.run("repair out --db db");
+    assert!(repair.code == 3 && repair.stderr.contains("their_events"), "{repair:?}");
+    assert!(repair.stderr.contains("keep db") && !repair.stderr.contains("Replace"), "{repair:?}");
+}

@@ -1,0 +1,72 @@
+//! How far back the stored history reaches, today and on each day of the last week.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use zeolite_proto::limits::BACKDATED_S_MAX;
+use zeolite_proto::{Seq, Timestamp};
+
+use super::flood::Sampled;
+
+const DAY_S: u64 = 86_400;
+
+/// The oldest events divided by this are outliers, such as a few old notes that were broadcast again.
+const OUTLIERS_DIVISOR: usize = 100;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Reach {
+    /// Where the history begins.
+    #[serde(skip)]
+    pub(super) since: Option<Timestamp>,
+    /// By the number of the day, the longest reach in whole hours.
+    days: BTreeMap<u64, u64>,
+}
+
+impl Reach {
+    /// Takes a sample from before a pass, and the floor at that time. An import after `start`
+    /// counts only after a day: if it exceeds the limit, its oldest events never were history.
+    pub(super) fn note(
+        &mut self,
+        sample: &[Sampled],
+        floor: Option<Timestamp>,
+        start: Seq,
+        now: Timestamp,
+    ) {
+        self.since = beginning(sample.iter());
+        let is_settled = |event: &&Sampled| {
+            !event.is_imported || event.seq <= start || event.arrival.0 + DAY_S <= now.0
+        };
+        let today = now.0 / DAY_S;
+        self.days.retain(|day, _| (today.saturating_sub(7)..=today).contains(day));
+        if let Some(since) = beginning(sample.iter().filter(is_settled)) {
+            let longest = self.days.entry(today).or_default();
+            *longest = hours(since.max(floor.unwrap_or_default()), now).max(*longest);
+        }
+    }
+
+    /// Takes the floor after the pass. Describes the loss if eviction has halved the reach.
+    pub(super) fn loss(&mut self, floor: Option<Timestamp>, now: Timestamp) -> Option<String> {
+        self.since = self.since.max(floor);
+        let current = hours(floor.and(self.since)?, now);
+        let longest = *self.days.values().max()?;
+        (2 * (current + 1) <= longest).then(|| {
+            let [current, longest] = [current, longest].map(|hours| hours as f64 / 24.0);
+            format!("history reaches back {current:.1} days, down from {longest:.1} within a week")
+        })
+    }
+}
+
+fn beginning<'a>(sample: impl Iterator<Item = &'a Sampled>) -> Option<Timestamp> {
+    // A gift wrap's date is up to two days early, which matters on a relay that keeps little more.
+    let date = |event: &Sampled| {
+        let backdated_s = if event.is_gift_wrap { BACKDATED_S_MAX } else { 0 };
+        event.created_at.saturating_add(backdated_s).min(event.arrival)
+    };
+    let mut dates: Vec<_> = sample.filter(|event| !event.lingers).map(date).collect();
+    dates.sort_unstable();
+    dates.get(dates.len() / OUTLIERS_DIVISOR).copied()
+}
+
+fn hours(since: Timestamp, now: Timestamp) -> u64 {
+    now.0.saturating_sub(since.0) / 3_600
+}

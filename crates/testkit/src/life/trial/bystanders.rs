@@ -1,0 +1,167 @@
+//! Stories in which the size limit must not hurt the relay's own users.
+
+use rand::RngExt;
+use serde_json::json;
+
+use super::Trial;
+use super::people::{OWNER, REGULARS};
+use super::promises::Guarantee;
+use super::stories::BATCHES_PER_LIMIT;
+use crate::life::events::Number;
+use crate::life::setup::Purpose;
+use crate::life::{DAY, HOUR};
+
+/// Enough batches for a relay that is already evicting.
+const FULL: u64 = BATCHES_PER_LIMIT + 1;
+
+impl Trial {
+    /// Members' notes have filled the relay, and a few messages and replies come from outside.
+    pub(super) fn outsiders_write(&mut self) {
+        self.run_traffic_with_wraps(FULL, 600 * DAY, 0);
+        let mut all = Vec::new();
+        for _ in 0..3 {
+            let mut numbers = Vec::from_iter((0..3).map(|_| self.gift_wrap(OWNER)));
+            let outsider = self.people.fresh_key();
+            if self.plan.purpose == Purpose::Personal {
+                let tags = json!([self.people.mention(OWNER)]);
+                numbers.push(self.people.write(outsider, 1, self.now(), tags, "a reply"));
+                self.publish_as_usual(&numbers);
+            } else {
+                let rejections = self.send_from_many_ips(&numbers, Some(outsider));
+                self.expect_no_rejection(&rejections);
+            }
+            all.extend(numbers);
+            self.run_traffic_with_wraps(1, 600 * DAY, 0);
+        }
+        self.expect_all_stored(&all, "messages and replies from outside");
+    }
+
+    /// Regulars get messages while fresh keys flood the relay with notes, or with gift wraps for others.
+    pub(super) fn messages_arrive_amid_spam(&mut self) {
+        let wraps_percent = self.pick(&[0, 20]);
+        self.run_traffic_with_wraps(FULL, 30 * DAY, wraps_percent);
+        let spam_type = self.pick(&["notes", "notes", "wraps for the owner", "wraps for nobody"]);
+        self.note(spam_type);
+        let wave_s = self.pick(&[1, 3 * HOUR]);
+        let mut messages = Vec::new();
+        for regular in REGULARS {
+            self.skip(wave_s);
+            let mut spam = Vec::new();
+            while self.people.bytes(&spam) < self.site.bytes_max / 3 {
+                let key = self.people.fresh_key();
+                spam.push(match spam_type {
+                    "notes" => self.long_note(key, self.now()),
+                    "wraps for the owner" => self.gift_wrap(OWNER),
+                    _ => self.gift_wrap(key),
+                });
+            }
+            let message = self.gift_wrap(regular);
+            messages.push(message);
+            self.publish(&[message]);
+            self.send_from_many_ips(&spam, None);
+            self.skip(61);
+        }
+        if self.expect_all_stored(&messages, "messages to regulars") > 0.5 {
+            self.breach(Guarantee::History, "the spam has cost more than half of the history");
+        }
+    }
+
+    /// One honest day has 15 times the usual traffic.
+    pub(super) fn day_is_busy(&mut self) {
+        let days = self.pick(&[20, 30]);
+        let wraps_percent = self.pick(&[20, 50, 70]);
+        self.run_traffic_with_wraps(FULL, days * DAY, wraps_percent);
+        let start = self.now();
+        for _ in 0..8 {
+            self.skip(3 * HOUR);
+            self.users_publish(self.site.bytes_max * 15 / days / 8, wraps_percent);
+        }
+        let regulars = Vec::from_iter(REGULARS.map(|key| self.people.mention(key)));
+        let is_of_regular = |number: &Number| {
+            let event = &self.people.events[*number];
+            regulars.contains(&event.json["tags"][0])
+                || event.author.is_some_and(|key| REGULARS.contains(&key))
+        };
+        let of_the_day = self.history.iter().filter(|(_, at)| **at > start).map(|(it, _)| *it);
+        let numbers = Vec::from_iter(of_the_day.filter(is_of_regular));
+        self.expect_all_stored(&numbers, "notes and messages of the regulars' busy day");
+    }
+
+    /// The operator adds a mirror whose upstream has twice the size limit.
+    pub(super) fn operator_adds_large_mirror(&mut self) {
+        self.run_traffic_with_wraps(FULL, 30 * DAY, 20);
+        let span_s = self.pick(&[20 * DAY, 60 * DAY]);
+        let mut notes = Vec::new();
+        while self.people.bytes(&notes) < 2 * self.site.bytes_max {
+            let key = self.people.fresh_key();
+            let created_at = self.now() - self.rng.random_range(0..span_s);
+            let note = self.long_note(key, created_at);
+            self.history.insert(note, created_at);
+            notes.push(note);
+        }
+        let url = self.site.start_upstream();
+        self.send_through_upstream(&notes, &[]);
+        let mut config = self.site.read_config();
+        config["mirror"] = json!([{"url": url, "name": "large"}]);
+        self.site.write_config(&config);
+        self.restart_and_await_mirror();
+        let stored = self.check_oldest_went_first();
+
+        self.restart_and_await_mirror();
+        let count = |outcome| {
+            let series =
+                format!("zeolite_mirror_events_total{{mirror=\"large\",outcome=\"{outcome}\"}}");
+            self.site.monitor.metric(&series)
+        };
+        // The mirror samples a few rejected events, to see whether they are wanted by now.
+        let downloaded = count("stored") + count("blocked");
+        if self.settle() != stored || downloaded > 10 {
+            let what = format!("a restart changes the store, or downloads {downloaded} events");
+            self.breach(Guarantee::History, what);
+        }
+    }
+
+    fn restart_and_await_mirror(&mut self) {
+        self.site.restart();
+        self.site.monitor.await_metric(r#"zeolite_mirror_live{mirror="large"}"#, 1);
+    }
+
+    /// One key sends a fifth of the size limit every day, which is too slow for a flood.
+    pub(super) fn spammer_is_patient(&mut self) {
+        self.run_traffic(FULL, 60 * DAY);
+        self.check_no_false_alarm();
+        let status = self.site.run("status --json").json();
+        let days = status["relay"]["history_s"].as_u64().map(|seconds| seconds / DAY);
+        if !days.is_some_and(|days| (45..=62).contains(&days)) {
+            self.breach(Guarantee::Status, format!("60 days of history are shown as {days:?}"));
+        }
+        let key = self.people.fresh_key();
+        for half_day in 0..8 {
+            self.skip(DAY / 2);
+            let mut spam = Vec::new();
+            while self.people.bytes(&spam) < self.site.bytes_max / 10 {
+                spam.push(self.long_note(key, self.now()));
+            }
+            self.send_from_many_ips(&spam, None);
+            self.skip(61);
+            if half_day % 3 == 2 {
+                self.site.restart();
+            }
+        }
+        let stored = self.settle();
+        if self.forget_lost(&stored) > 0.7 {
+            self.expect_report("most of the history is gone within four days");
+        }
+    }
+
+    /// Returns the share of the history that was lost.
+    fn expect_all_stored(&mut self, numbers: &[Number], what: &str) -> f64 {
+        assert!(!numbers.is_empty(), "there are no {what}");
+        let stored = self.settle();
+        let lost = numbers.iter().filter(|number| !stored.contains(number)).count();
+        if lost > 0 {
+            self.breach(Guarantee::History, format!("{lost} of {} {what} are gone", numbers.len()));
+        }
+        self.forget_lost(&stored)
+    }
+}
