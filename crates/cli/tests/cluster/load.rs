@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand::RngExt;
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, Ids, TestRng, WsClient, eventually, for_seeds, id_of, now, scaled};
+use zeolite_testkit::{Factory, Ids, WsClient, eventually, for_seeds, id_of, now, scaled};
 
 use super::nats::Nats;
 use super::{Cluster, variable};
@@ -94,66 +94,67 @@ impl Load {
 
 #[test]
 fn upgrades_and_kills_lose_no_acknowledged_event_and_double_no_delivery() {
-    for_seeds(1, upgrade_and_kill);
-}
+    for_seeds(1, |rng| {
+        let Some(mut nats) = Nats::started() else { return };
+        let mut cluster = Cluster::new(Some(&nats), "").started();
+        let (load, publishers) = Load::start(&cluster);
 
-fn upgrade_and_kill(rng: &mut TestRng) {
-    let Some(mut nats) = Nats::started() else { return };
-    let mut cluster = Cluster::new(Some(&nats), "").started();
-    let (load, publishers) = Load::start(&cluster);
-
-    for node in 0..3 {
+        for node in 0..3 {
+            load.await_progress(20);
+            cluster.run(node, "upgrade");
+            cluster.await_health(node, "ok");
+        }
         load.await_progress(20);
-        cluster.run(node, "upgrade");
-        cluster.await_health(node, "ok");
-    }
-    load.await_progress(20);
-    assert_eq!(load.tally().failed, 0);
-    println!("rolling upgrade: the longest wait for an OK took {:?}", load.tally().longest_wait);
-    // An upgraded relay is no child of the test, and could not be killed.
-    (0..3).for_each(|node| cluster[node].signal("TERM"));
-    for node in 0..3 {
-        assert!(cluster.nodes[node].as_mut().expect("it runs").wait().success());
-        cluster.start(node);
-    }
+        assert_eq!(load.tally().failed, 0);
+        println!(
+            "rolling upgrade: the longest wait for an OK took {:?}",
+            load.tally().longest_wait
+        );
+        // An upgraded relay is no child of the test, and could not be killed.
+        (0..3).for_each(|node| cluster[node].signal("TERM"));
+        for node in 0..3 {
+            assert!(cluster.nodes[node].as_mut().expect("it runs").wait().success());
+            cluster.start(node);
+        }
 
-    // Processes 3 to 5 are NATS. An election takes seconds, so the short run spares them.
-    let (kills, processes) = variable("CLUSTER_KILLS").map_or((3, 3), |kills| (kills, 6));
-    let mut killed = [0; 6];
-    while killed.iter().sum::<usize>() < kills {
-        load.await_progress(rng.random_range(1..100));
-        let victims = (0..rng.random_range(1..=2)).map(|_| rng.random_range(0..processes));
-        let victims: BTreeSet<_> = victims.collect();
-        for &it in &victims {
-            if it < 3 {
-                cluster.kill(it)
-            } else {
-                nats.kill(it - 3)
+        // Processes 3 to 5 are NATS. An election takes seconds, so the short run spares them.
+        let (kills, processes) = variable("CLUSTER_KILLS").map_or((3, 3), |kills| (kills, 6));
+        let mut killed = [0; 6];
+        while killed.iter().sum::<usize>() < kills {
+            load.await_progress(rng.random_range(1..100));
+            let victims = (0..rng.random_range(1..=2)).map(|_| rng.random_range(0..processes));
+            let victims: BTreeSet<_> = victims.collect();
+            for &it in &victims {
+                if it < 3 {
+                    cluster.kill(it)
+                } else {
+                    nats.kill(it - 3)
+                }
+                killed[it] += 1;
             }
-            killed[it] += 1;
+            thread::sleep(Duration::from_millis(rng.random_range(0..200)));
+            for &it in &victims {
+                if it < 3 { cluster.start(it) } else { nats.start(it - 3) }
+            }
         }
-        thread::sleep(Duration::from_millis(rng.random_range(0..200)));
-        for &it in &victims {
-            if it < 3 { cluster.start(it) } else { nats.start(it - 3) }
-        }
-    }
-    load.is_over.store(true, Ordering::Relaxed);
-    publishers.into_iter().for_each(|publisher| publisher.join().expect("no panic"));
+        load.is_over.store(true, Ordering::Relaxed);
+        publishers.into_iter().for_each(|publisher| publisher.join().expect("no panic"));
 
-    (0..3).for_each(|node| cluster.await_health(node, "ok"));
-    let export = |node: &str| BTreeSet::from_iter(cluster.dir.export(node));
-    eventually("all exports are equal", || {
-        let [first, second, third] = ["0", "1", "2"].map(export);
-        first == second && second == third
+        (0..3).for_each(|node| cluster.await_health(node, "ok"));
+        let export = |node: &str| BTreeSet::from_iter(cluster.dir.export(node));
+        eventually("all exports are equal", || {
+            let [first, second, third] = ["0", "1", "2"].map(export);
+            first == second && second == third
+        });
+        let Tally { acknowledged, delivered, doubled, .. } = &*load.tally();
+        let lost = acknowledged.difference(&cluster.ids(0)).count();
+        println!("kills of each node and server: {killed:?}");
+        println!(
+            "{} acknowledged, {lost} lost; {delivered} delivered, {doubled} doubled",
+            acknowledged.len()
+        );
+        assert!(lost == 0 && *doubled == 0 && *delivered > 0);
     });
-    let Tally { acknowledged, delivered, doubled, .. } = &*load.tally();
-    let lost = acknowledged.difference(&cluster.ids(0)).count();
-    println!("kills of each node and server: {killed:?}");
-    println!(
-        "{} acknowledged, {lost} lost; {delivered} delivered, {doubled} doubled",
-        acknowledged.len()
-    );
-    assert!(lost == 0 && *doubled == 0 && *delivered > 0);
 }
 
 #[test]
