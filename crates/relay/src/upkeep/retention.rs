@@ -344,14 +344,14 @@ impl Run<'_, '_> {
         let needed = |evicted: u64| {
             Ok(excess.saturating_sub(evicted).min(size.bytes()?.saturating_sub(bytes_max)))
         };
-        self.evict(context.evictor, Pressure::Limit, (context.strangers)()?, &needed)
+        self.evict(context, Pressure::Limit, &needed)
     }
 
     /// A flood of requests must stay small: each commit of it copies much of the table of tombstones.
     fn requests(&mut self, context: &mut Context<'_>) -> anyhow::Result<bool> {
         let excess = exempt_excess(self.pass.retention, self.report.exempt_bytes.unwrap_or(0));
         let needed = |evicted: u64| Ok(excess.saturating_sub(evicted));
-        Ok(excess == 0 || self.evict(context.evictor, Pressure::Requests, Vec::new(), &needed)?)
+        Ok(excess == 0 || self.evict(context, Pressure::Requests, &needed)?)
     }
 
     fn disk(&mut self, context: &mut Context<'_>) -> anyhow::Result<bool> {
@@ -364,7 +364,7 @@ impl Run<'_, '_> {
         let allowance = allowance.min(Space::of(store).pass_bytes_max());
         let needed =
             |evicted: u64| Ok(Space::of(store).shortfall().min(allowance.saturating_sub(evicted)));
-        self.evict(context.evictor, Pressure::Disk, (context.strangers)()?, &needed)
+        self.evict(context, Pressure::Disk, &needed)
     }
 
     fn archive(&mut self) -> anyhow::Result<bool> {

@@ -11,7 +11,7 @@ use super::journal::Record;
 use super::judge::{Judge, Pressure};
 use super::order::Rank;
 use super::walk::Walk;
-use super::{Cause, Run, SLICE};
+use super::{Cause, Context, Run, SLICE};
 use crate::ingest::Permanence;
 use crate::upkeep::strangers::Listed;
 
@@ -68,14 +68,21 @@ impl Evictor {
 }
 
 impl Run<'_, '_> {
-    /// `strangers` are the events in the non-member quota, in their order. False if the pass ends.
+    /// Starts with the events in the non-member quota. False if the pass ends.
     pub(super) fn evict(
         &mut self,
-        evictor: &mut Evictor,
+        context: &mut Context<'_>,
         pressure: Pressure,
-        mut strangers: Vec<Listed>,
         needed: &Needed<'_>,
     ) -> anyhow::Result<bool> {
+        // Strangers' events that arrive after the listing are left to the next pass. If they counted
+        // as a flood, members' messages to the same inbox would be evicted with them.
+        let listed_through = self.pass.store.last_seq();
+        let mut strangers = match pressure {
+            Pressure::Limit | Pressure::Disk => (context.strangers)()?,
+            Pressure::Requests => Vec::new(),
+        };
+        let evictor = &mut *context.evictor;
         let events_before = self.report.size.events;
         let bytes_before = self.report.size.bytes;
         let needed = |evicted: u64| needed(evicted - bytes_before);
@@ -88,7 +95,7 @@ impl Run<'_, '_> {
             share -= spared.charge.bytes;
         }
         let goes_on = self.evict_strangers(&strangers, &needed)?
-            && self.evict_by_rank(evictor, pressure, &strangers, &needed)?;
+            && self.evict_by_rank(evictor, pressure, &strangers, listed_through, &needed)?;
 
         if let Some(bytes) = evictor.unsampled_bytes.get_mut(&pressure) {
             *bytes += self.report.size.bytes - bytes_before;
@@ -153,6 +160,7 @@ impl Run<'_, '_> {
         evictor: &mut Evictor,
         pressure: Pressure,
         strangers: &[Listed],
+        listed_through: Seq,
         needed: &Needed<'_>,
     ) -> anyhow::Result<bool> {
         let needed_bytes = needed(self.report.size.bytes)?;
@@ -169,7 +177,7 @@ impl Run<'_, '_> {
         if unsampled_bytes.get(&pressure).is_none_or(is_due) {
             unsampled_bytes.insert(pressure, 0);
             let before = judge.record.floods.clone();
-            judge.detect_flood(bytes_max)?;
+            judge.detect_flood(bytes_max, listed_through)?;
             if judge.record.floods != before {
                 walks.retain(|(_, rank), _| !rank.is_flood());
             }

@@ -33,7 +33,7 @@ impl FloodCheck {
         let (record, _) = cached.get_or_insert_with(|| (journal.record(), Instant::now()));
         let mut judge = Judge::new(store, retention, record, clock::steady());
         if needs_sample && let Some(bytes_max) = retention.bytes_max {
-            judge.detect_flood(bytes_max)?;
+            judge.detect_flood(bytes_max, store.last_seq())?;
         }
         if judge.record.floods.dates().is_none() {
             return Ok(vec![false; ids.len()]);

@@ -121,8 +121,9 @@ impl<'a> Judge<'a> {
     }
 
     /// Looks for a new flood, or for more of a known one.
-    pub(super) fn detect_flood(&mut self, bytes_max: u64) -> Result<(), ReadError> {
-        let sample = self.sample()?;
+    pub(super) fn detect_flood(&mut self, bytes_max: u64, last: Seq) -> Result<(), ReadError> {
+        let mut sample = self.sample()?;
+        sample.retain(|event| event.seq <= last);
         let mut floods = self.record.floods.clone();
         floods.detect(&sample, bytes_max, &|key, through| self.is_known(key, through))?;
         self.record.floods = floods;
