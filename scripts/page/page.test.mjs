@@ -122,7 +122,7 @@ test('only an administrator sees the problems of the relay', async t => {
     assert.equal(await page.locator('#problems li').count(), 0)
     await click('Log in')
     await see('will keep less history', '#problems li')
-    await see('store.events_bytes_max', '#problems code')
+    await see('store.map_bytes', '#problems code')
     await checkAccessible(page)
   })
 })
