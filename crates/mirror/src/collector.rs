@@ -1,4 +1,4 @@
-//! A mirror with many upstreams, or with people whose lists name them.
+//! A mirror that has several upstreams, or that finds them in people's relay lists (the outbox model, NIP-65).
 //!
 //! ```text
 //!   store --> lists --> planner --> live --> scheduler --> visits --> a worker each --> store
@@ -8,11 +8,11 @@
 //!                                            notes --> file
 //! ```
 //!
-//! Planner, scheduler and their parts do no IO.
+//! Each visit to a relay runs its own machine. The planner and the scheduler perform no IO.
 //!
-//! - Nothing but the store says what was collected. Notes and records only save work.
-//! - A relay in a list passes the guard in the planner, and again in its connector after each look-up.
-//! - A restore sends only what `own_events` lets go, and only when the scheduler has cleared the person.
+//! - The store is the only authority on what has been collected. Notes and records only save work.
+//! - A listed relay must pass the destination check in the planner, and again after each DNS lookup.
+//! - A restore sends only the events that `own_events` allows, and only once the scheduler has cleared the person.
 
 mod confirm;
 mod context;
@@ -59,21 +59,21 @@ use crate::machine::{Collection, Counts, End, Phase, Progress, Summary};
 use crate::net::{Census, LocalStore, Pool, Records, Run, Target, digest, login_key};
 use crate::settings::RestoreAnyway;
 
-/// The longest time between two looks at the lists and the schedule, and the shortest.
+/// The longest and shortest intervals at which the lists and the schedule are polled.
 const TICK: Duration = Duration::from_millis(250);
 const GATHERING: Duration = Duration::from_millis(2);
 
-/// After planning or scheduling, the same work rests so many times as long as it has taken. With
-/// thousands of relays something changes all the time.
+/// Planning and scheduling each pause for this multiple of their last duration. With thousands of relays, something
+/// changes all the time, so they would otherwise run continuously.
 const REST_FACTOR: u32 = 8;
 
-/// The time between two reports, and between two searches for lists that are gone.
+/// The interval between reports, and between checks for removed lists.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
-/// The time between two readings of the people's names and numbers of events, while no person is added.
+/// The interval at which the people's names and event counts are refreshed, unless a person is added.
 const FACTS_EVERY: Duration = Duration::from_secs(60);
 
-/// How fast the notes are rewritten at most. Those of 5,000 relays take 2 MB.
+/// Limits how often the notes are saved. The notes on 5,000 relays take 2 MB.
 const SAVED_BYTES_PER_S: usize = 200_000;
 
 struct Collector {
@@ -83,14 +83,14 @@ struct Collector {
     connector: Connector,
     progress: watch::Sender<Progress>,
     records: Option<Records>,
-    /// `None` while the reader is at work.
+    /// `None` while a read is in progress.
     lists: Option<ListReader>,
-    /// `None` without `context`, and while the reader is at work.
+    /// `None` without the `context` setting, and while a read is in progress.
     context: Option<ContextReader>,
     /// `None` without people.
     own: Option<Arc<OwnEvents>>,
     restore_anyway: RestoreAnyway,
-    /// The time of day at the start, which a monotonic clock continues.
+    /// The Unix time at startup, and the monotonic instant from which it is advanced.
     start: (Duration, Instant),
     review_at: Instant,
     report_at: Instant,
@@ -182,7 +182,7 @@ impl Collector {
         })
     }
 
-    /// The time since 1970.
+    /// The current Unix time.
     fn now(&self) -> Duration {
         self.start.0 + self.start.1.elapsed()
     }

@@ -3,24 +3,24 @@
 //! A mirror first opens its live subscription, so that no event is missed while it catches up. It then follows new
 //! events, and catches up again after every disconnect and every `audit_s` seconds.
 //!
-//! Carry out each [`Effect`] that [`Machine::poll`] returns until it returns `None`. Then wait for the
-//! next [`Input`], pass it to [`Machine::handle`] and poll again. Several inputs may be handled before
-//! one poll: the effects are fewer and larger then. `now` is the time since any fixed moment.
+//! Carry out each [`Effect`] that [`Machine::poll`] returns until it returns `None`. Then wait for the next [`Input`],
+//! pass it to [`Machine::handle`] and poll again. Handling several inputs before a poll yields fewer, larger effects.
+//! `now` is the time since any fixed moment.
 //!
-//! While [`Machine::wants_messages`] is false the socket must not be read, so that a slow local side
-//! slows the upstream down.
+//! Do not read the socket while [`Machine::wants_messages`] is false. This is how a slow local side applies
+//! backpressure to the upstream.
 //!
-//! The machine only passes on what its parts report (`reports`) and lets them work (`steps`). Each part owns its state:
+//! Each part owns its state. The machine only drives the parts (`steps`) and routes their reports (`reports`):
 //!
-//! | part | knows |
+//! | part | state |
 //! |---|---|
-//! | `peer` | one relay: its connection, limits and faults. With `--into`, `into_relay` has a second |
+//! | `peer` | one relay's connection, limits and faults. With `--into`, `into_relay` holds a second peer |
 //! | `catch_up` | which window is compared, read or offered next |
-//! | `transfers` | the events under way, and why one side lacks an event |
-//! | `coverage`, `memory` | which spans were read or compared; with the peer's habits they make the `record` |
+//! | `transfers` | the events in flight, and why one side lacks an event |
+//! | `coverage`, `memory` | the spans already synced, saved in the `record` with the peer's observed behaviour |
 //! | `delivery` | in a restore, which events the upstream has, and why it lacks the others |
-//! | `verdict` | what was observed, and what follows from it |
-//! | `strategy` | how much is asked and how long is waited: all that tells a collector's visit from a mirror |
+//! | `verdict` | the observations that determine the result |
+//! | `strategy` | how much to request and how long to wait, which differs for a collector's visit |
 //! | `schedule` | when the next catch-up begins |
 //! | `claims` | which events other machines are fetching, if it runs in a pool (`visit`) |
 
@@ -88,13 +88,13 @@ use verdict::{Evidence, Observation};
 
 use crate::settings::Settings;
 
-/// Events in a row that the local side fails on until the catch-up is given up.
+/// Consecutive events that the local side may fail to store before the catch-up is abandoned.
 const FAILED_MAX: u32 = 256;
 
 /// The connection to the upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConnectionState {
-    /// One was asked for.
+    /// A connection has been requested.
     Down,
     Up,
     /// Not used until the local side is back.
@@ -108,7 +108,7 @@ pub struct Machine {
     settings: Settings,
     scope: Scope,
     peer: Peer,
-    /// The other relay, if there is no store.
+    /// The destination relay of `--into`, which takes the place of the store.
     into: Option<Box<IntoRelay>>,
     catch_up: CatchUp,
     transfers: Transfers,
@@ -122,22 +122,22 @@ pub struct Machine {
     strategy: Strategy,
     is_following: bool,
     is_local_lost: bool,
-    /// Times in a row that the local side was lost and nothing was moved, and the events moved by then.
+    /// Consecutive losses of the local side without progress, and the events transferred as of the last loss.
     local_losses: (u32, u64),
-    /// Events in a row that the local side failed on.
+    /// Consecutive events that the local side has failed to store.
     failed: u32,
     /// The number of duplicates when the catch-up began.
     duplicates_before: u64,
-    /// The upstream has refused the login, and is read without it.
+    /// Why the upstream rejected authentication. The mirror continues unauthenticated.
     refused_login: Option<String>,
     /// An event on its way to the local side. If it is new there, the live subscription has missed it.
     missed_live: Option<EventId>,
-    /// Something was handled since the latest effects were worked out.
+    /// An input was handled since the effects were last computed.
     is_stale: bool,
 }
 
-// A machine shares two things behind locks. Claims that a panic leaves half changed cost downloads at
-// most, since they end by their deadline. Only the collector's own machines have a delivery.
+// A machine shares its claims and its delivery behind locks. Claims expire, so a panic that leaves them inconsistent
+// costs only extra downloads. A delivery exists only in the collector's own machines.
 impl UnwindSafe for Machine {}
 impl RefUnwindSafe for Machine {}
 
@@ -148,7 +148,7 @@ impl Default for Machine {
 }
 
 impl Machine {
-    /// A mirror of an upstream and a store. Mirrors with different seeds do not retry at the same moment.
+    /// A mirror between an upstream and a store. `seed` sets the jitter, so that mirrors do not retry in step.
     pub fn new(mut settings: Settings, seed: u32) -> Self {
         settings.filter.limit = None;
         let scope = Scope::new(&settings);
@@ -211,7 +211,7 @@ impl Machine {
         !self.settings.live_only || self.peer.upload.has_room(1)
     }
 
-    /// When to pass [`Input::DeadlineReached`], on the clock of `now`, unless something happens before.
+    /// When to pass [`Input::DeadlineReached`] if no other input arrives first, on the same clock as `now`.
     pub fn deadline(&self) -> Option<Duration> {
         let upstream = [self.peer.deadline(), self.catch_up.deadline(), self.schedule.deadline()];
         let upstream = upstream.into_iter().filter(|_| self.connection == ConnectionState::Up);
@@ -220,7 +220,7 @@ impl Machine {
         upstream.chain(into).flatten().filter(|at| *at > self.peer.now()).min()
     }
 
-    /// The next thing to do, until `None`.
+    /// Returns the next effect to carry out, or `None` if the machine is waiting for input.
     pub fn poll(&mut self) -> Option<(Side, Effect)> {
         loop {
             while let Some(effect) = self.peer.next_effect() {
@@ -242,7 +242,7 @@ impl Machine {
         }
     }
 
-    /// Takes what happened at `now`.
+    /// Handles an input that occurred at `now`.
     pub fn handle(&mut self, now: Duration, side: Side, input: Input) {
         self.peer.client.set_now(now);
         self.is_stale = true;
@@ -266,7 +266,7 @@ impl Machine {
 
 /// The record.
 impl Machine {
-    /// Goes on from what an earlier machine has learned. Call it before the first input.
+    /// Restores the sync state of an earlier machine. Call it before the first input.
     pub fn resume(&mut self, record: Record) {
         if self.settings.full || self.settings.dry_run {
             return;
@@ -280,13 +280,13 @@ impl Machine {
         for (note, events) in record.rejections {
             self.evidence.add_times(note.into_observation(), events);
         }
-        // Older programs keep no sample, and their list cannot be checked without one.
+        // Older releases save no sample, without which their list of withheld events cannot be checked.
         if record.ids.withheld_sample.is_empty() {
             self.work().1.retry(Mark::Withheld);
         }
     }
 
-    /// What a later machine can [`resume`](Self::resume) from.
+    /// The sync state from which a later machine can [`resume`](Self::resume).
     pub fn record(&self) -> Record {
         Record {
             habits: self.peer.known().habits().clone(),
@@ -299,13 +299,12 @@ impl Machine {
         }
     }
 
-    /// Grows when the record has changed enough to be worth saving.
+    /// A counter that increases when the record has changed enough to be worth saving.
     pub(crate) fn record_changes(&self) -> u64 {
         self.coverage.changes() + self.transfers.ledger.changes()
     }
 
-    /// Notes that events of this span were removed from the local side. For all of time, it may also
-    /// accept events that it has refused.
+    /// Notes that the local side has removed events in this span. `Span::ALL` also counts as a change of rules.
     pub(crate) fn forget(&mut self, span: Span) {
         self.coverage.forget(span);
         self.transfers.ledger.clear(Mark::Outdated);
@@ -316,7 +315,7 @@ impl Machine {
         }
     }
 
-    /// Notes that the local side may accept events that it has refused, or that it has evicted.
+    /// Notes that the local side may now accept events that it has rejected or evicted.
     pub(crate) fn change_rules(&mut self, has_evicted: bool) {
         self.coverage.note_change();
         let (_, memory, mut work) = self.parts();
@@ -336,12 +335,12 @@ impl Machine {
         self.work().1.retry_all();
     }
 
-    /// For a local side that does not report its removals.
+    /// Disables outlines, which are valid only if the local side reports its removals.
     pub(crate) fn keep_no_outlines(&mut self) {
         self.strategy.keeps_outlines = false;
     }
 
-    /// Adds the time of the live subscription to the coverage, in steps or all of it.
+    /// Adds the period that the live subscription has covered. Unless `is_final`, a short period waits to grow.
     fn cover_followed(&mut self, is_final: bool) {
         let Some(until) = self.peer.followed_until() else {
             return self.memory.set_followed(None, &self.transfers);
@@ -420,11 +419,11 @@ impl Machine {
         }
     }
 
-    /// Closes the connection, if there is one, and asks for a new one after a while.
+    /// Closes the connection, if there is one, and requests a new one after a delay.
     fn reconnect(&mut self, reason: String) {
         let fruitless = self.peer.disconnect(&reason);
         self.memory.set_followed(None, &self.transfers);
-        // A relay that has hung up at each `NEG-OPEN` was not fruitless, and is still to be asked for pages.
+        // A relay that disconnects at every `NEG-OPEN` does not count as silent: pagination may still work.
         let is_silent = self.transfers.counts.connections >= self.strategy.silent_connections_max
             && fruitless > 0
             && !self.peer.has_answered;
@@ -461,7 +460,7 @@ impl Machine {
         let wall = self.peer.wall();
         for (id, outcome) in outcomes {
             let outcome = match outcome {
-                // A policy program that does not answer has said nothing about the event.
+                // A write policy plugin that fails to respond has not rejected the event.
                 Outcome::Blocked(reason) if reason.prefix == Prefix::Error => {
                     self.transfers.local_failure_reason = Some(reason.text.to_string());
                     &Outcome::Failed

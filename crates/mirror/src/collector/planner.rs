@@ -1,15 +1,15 @@
-//! From lists to "which relay is asked for whom". It is a pure function.
+//! Decides which relay to query for which people, as a pure function of their relay lists.
 //!
-//! | of a person | is asked for at |
+//! | a person's | requested from |
 //! |---|---|
 //! | lists and the profile | the named upstreams |
 //! | events | the `write` relays of kind 10002; for a named person also the named upstreams, and former relays once |
-//! | mentions | its `read` relays |
+//! | mentions | the `read` relays of kind 10002 |
 //! | gift wraps | the relays of kind 10050 |
 //! | a named person's ecash and nutzaps | the relays of kind 10019, as events and mentions |
 //!
-//! Without a list, hints take its place. Where a person has no listed relay that can be called, the named
-//! upstreams are asked too.
+//! Relay hints stand in for a missing list. If none of a person's listed relays is usable, the named upstreams are
+//! queried too.
 
 mod context;
 
@@ -27,24 +27,23 @@ use super::urls::read_entry;
 use super::wants::{Topic, Want, Wants, count_people};
 use crate::settings::{Inboxes, Settings};
 
-/// URLs of one host that are called. Most paths in lists are invented, and show what the root does, so
-/// the root is asked for the people of all further ones.
+/// Maximum URLs visited on one host. Most paths in relay lists are made up and serve the same events as the root, so
+/// the root is queried in place of any further URLs.
 pub(super) const HOST_URLS_MAX: usize = 8;
 
-/// URLs that are called. A crawl of the whole network finds 17,000, of which 5,000 are worth a visit.
+/// Maximum URLs visited in total. A crawl of the whole network finds 17,000, of which 5,000 are worth a visit.
 const URLS_MAX: usize = 20_000;
 
-/// Redirects in a row that are followed.
 const REDIRECTS_MAX: usize = 3;
 
 pub(super) type Url = Arc<str>;
 
-/// What the collector has learned by its visits.
+/// What the collector has learned from its visits.
 pub(super) trait Experience {
-    /// Whether this person's lists were asked for. Until then nobody knows whom not to call.
+    /// Whether this person's lists have been requested. Until then, their blocked relays are unknown.
     fn is_looked_up(&self, person: &PubKey) -> bool;
     fn is_down(&self, url: &str) -> bool;
-    /// False if the relay refuses this collector, or is left alone after a failure.
+    /// False if the relay rejects this collector, or during the backoff after a failure.
     fn may_ask(&self, url: &str) -> bool;
     fn moved_to(&self, url: &str) -> Option<&str>;
     /// Whether a relay that this person has left was read to the end.
@@ -56,26 +55,26 @@ pub(super) trait Experience {
 pub(super) struct Route {
     pub address: RelayAddress,
     pub is_named: bool,
-    /// The relay stands in a list of the people themselves, and not only in those of their follows.
+    /// A named person lists the relay, as opposed to only their follows.
     pub is_own: bool,
     /// The relay is a write relay of a named person.
     pub is_home: bool,
-    /// Why it is never called.
+    /// Why the collector must not connect to this relay.
     pub forbidden: Option<String>,
-    /// Whether its URL looks public. A visit that confirms also judges the address that it reaches.
+    /// Whether the URL looks public. A visit that confirms events also checks the IP address that it connects to.
     pub is_open: bool,
     pub wants: Wants,
-    /// The wants for a named person's events that no current list sends there.
+    /// The wants for a named person's events, where the person does not currently list this relay.
     pub unlisted: Wants,
-    /// The wants that a named upstream must serve, beside the lists.
+    /// The wants that a named upstream must serve, in addition to the lists.
     pub required: Wants,
-    /// The people whose events are confirmed there.
+    /// The people whose events count as public if this relay serves them without authentication.
     pub confirms: Wants,
-    /// The people whose events are put back there.
+    /// The people whose events are restored to this relay.
     pub restores: Wants,
 }
 
-/// The relays of which one must serve a person's events.
+/// A person's relays, at least one of which must serve their events.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Sources {
     pub relays: BTreeSet<Url>,
@@ -86,9 +85,9 @@ pub(super) struct Sources {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Plan {
     pub routes: BTreeMap<Url, Route>,
-    /// For everybody whose lists were looked up.
+    /// Has an entry for each person whose lists were looked up.
     pub sources: BTreeMap<PubKey, Sources>,
-    /// For a restore, the write relays of each named person, also those that may not be called.
+    /// For a restore, the write relays of each named person, including forbidden ones.
     pub write_relays: BTreeMap<PubKey, BTreeSet<Url>>,
     pub people: u64,
     pub people_without_list: u64,
@@ -137,7 +136,7 @@ pub(super) fn plan(settings: &Settings, lists: &Lists, experience: &dyn Experien
     Plan { people: lists.everybody.len() as u64, ..planner.plan }
 }
 
-/// Relays never to call. An entry without a path stands for all URLs of its host.
+/// A relay blocklist. An entry without a path blocks all URLs on its host.
 #[derive(Default)]
 struct Blocked(HashSet<(String, String)>);
 
@@ -157,16 +156,16 @@ struct Planner<'a> {
     settings: &'a Settings,
     experience: &'a dyn Experience,
     plan: Plan,
-    /// By the people's lists, and by the settings.
+    /// The relays blocked by the named people's lists, and by `blocked_relays`.
     blocked: Blocked,
     excluded: Blocked,
     /// The relay that runs the collector.
     own: Vec<RelayAddress>,
-    /// The relays of each entry that was met.
+    /// Caches the results of [`Self::read`].
     entries: HashMap<&'a str, Vec<RelayAddress>>,
 }
 
-/// Whose lists are being planned.
+/// The person whose lists are being planned.
 struct Owner {
     is_named: bool,
     blocked: Blocked,
@@ -175,9 +174,9 @@ struct Owner {
 /// The relays of one list.
 #[derive(Default)]
 struct Routed {
-    /// Also those that may not be called.
+    /// Includes forbidden relays.
     relays: BTreeSet<Url>,
-    /// Whether one of them can be called.
+    /// Whether at least one relay is allowed and not known to be down.
     is_served: bool,
 }
 
@@ -232,7 +231,7 @@ impl<'a> Planner<'a> {
         self.plan.people_without_list += u64::from(!has_list);
     }
 
-    /// False if no write relay of the person's list can be called.
+    /// Returns false if none of the person's write relays is usable.
     fn add_events(&mut self, person: PubKey, lists: &'a PersonLists, owner: &Owner) -> bool {
         let want = (Topic::Events, person);
         let Routed { mut relays, is_served } = self.add_list(want, &lists.write, owner);
@@ -310,7 +309,7 @@ impl<'a> Planner<'a> {
         routed
     }
 
-    /// The relays that an entry leads to.
+    /// Resolves a list entry to relay URLs, following known redirects.
     fn read(&mut self, entry: &'a str) -> Vec<RelayAddress> {
         if let Some(addresses) = self.entries.get(entry) {
             return addresses.clone();
@@ -325,7 +324,7 @@ impl<'a> Planner<'a> {
         addresses
     }
 
-    /// A relay that is never called redirects nowhere.
+    /// Ignores redirects from a forbidden relay.
     fn follow_redirects(&self, mut address: RelayAddress) -> RelayAddress {
         for _ in 0..REDIRECTS_MAX {
             let target = self.experience.moved_to(address.url());
@@ -360,7 +359,7 @@ impl<'a> Planner<'a> {
     fn add_confirmations(&mut self, people: &BTreeSet<PubKey>) {
         let own: Wants = people.iter().map(|person| (Topic::Events, *person)).collect();
         for route in self.plan.routes.values_mut() {
-            // A secret path or a private address may take the place of a login.
+            // A relay may rely on a secret path or a private IP address instead of authentication.
             let is_plain = || {
                 route.address.path() == "/"
                     && (self.settings.allow_private || check_url(&route.address).is_ok())
@@ -372,7 +371,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The URLs that lists name, those of the people first, and then those of many follows.
+    /// The URLs found in lists: the named people's relays first, then by the number of people who list them.
     fn listed_by_rank(&self) -> Vec<Url> {
         let mut listed: Vec<_> = self.plan.routes.iter().filter(|(_, it)| !it.is_named).collect();
         listed.sort_by_cached_key(|(url, route)| {

@@ -1,4 +1,4 @@
-//! A catch-up: its stages, and how it is planned anew when the upstream shows a limit.
+//! Runs the stages of one catch-up, and starts over with a new plan when it discovers a limit of the upstream.
 //!
 //! ```text
 //!   list check --> order check --> record check --> comparing (NIP-77)
@@ -41,22 +41,22 @@ use super::verdict::Observation;
 use super::window::{Piece, PieceKey, Role, Window};
 use crate::settings::{Mode, Settings};
 
-/// The newest events by which the sets are checked at first and at each audit, in all windows together.
+/// How many of the newest events cross-check the sets in the initial sync and in each audit, over all windows.
 const SAMPLE_EVENTS: u64 = 48;
 
-/// Tries of one catch-up to check the lists at a relay that fails.
+/// Maximum attempts at the list check in one catch-up, if the relay keeps failing.
 const LIST_CHECKS_MAX: u32 = 2;
 
-/// Why a catch-up is made.
+/// The reason for a catch-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Occasion {
-    /// Nothing is known of the upstream.
+    /// Nothing is known about the upstream yet.
     First,
-    /// After a pause.
+    /// The mirror is resuming after a gap.
     Return,
-    /// So many seconds have passed since the latest one.
+    /// A periodic resync, with the seconds since the previous one.
     Audit(u64),
-    /// The filters have changed since a complete one.
+    /// The filters have changed since a complete catch-up.
     Addition,
 }
 
@@ -78,20 +78,20 @@ pub(super) struct CatchUp {
     jitter: f64,
     stage: Stage,
     occasion: Occasion,
-    /// The limits by which the windows were made.
+    /// The upstream's list limits when the windows were planned.
     planned_for: ListLimits,
     /// Why NIP-77 is not tried until the next audit.
     no_negentropy: Option<Refused>,
     /// The windows that are not compared by NIP-77.
     paged: Vec<Window>,
-    /// How often a fault that may pass has stopped the check of the lists in this catch-up.
+    /// How many times a transient fault has interrupted the list check in this catch-up.
     stopped_checks: u32,
-    /// The latest check was stopped so. The catch-up is repeated, as the fault may be over before it ends.
+    /// The last list check was interrupted. The catch-up will be repeated, since the fault may have cleared by then.
     is_check_owed: bool,
-    /// The pieces of this catch-up, and those of the complete ones since the latest gap or audit.
+    /// The pieces of this catch-up, and the pieces completed since the last gap or audit.
     planned: Vec<PieceKey>,
     completed: HashSet<PieceKey>,
-    /// The windows of those that were not compared by NIP-77.
+    /// The completed windows that were paginated instead of compared.
     completed_paged: Vec<Window>,
     has_succeeded: bool,
     /// The number of the connection on which rejected events were last retried. Some relays end a connection
@@ -137,7 +137,7 @@ impl CatchUp {
         self.scope = scope;
     }
 
-    /// Whether a catch-up has succeeded, and none has failed or been cut short but for additions.
+    /// Whether the last catch-up succeeded. An unfinished [`Occasion::Addition`] does not reset this.
     pub(super) fn is_complete(&self) -> bool {
         self.has_succeeded
     }
@@ -167,7 +167,6 @@ impl CatchUp {
         Some(comparing.deadline())
     }
 
-    /// The pieces that are read page by page.
     pub(super) fn paged_pieces(&self) -> impl Iterator<Item = &Piece> {
         self.paged.iter().chain(&self.completed_paged).map(|window| &*window.piece)
     }
@@ -204,7 +203,7 @@ impl CatchUp {
         self.stage = Stage::Idle;
     }
 
-    /// Begins with all windows. What is being fetched is still wanted.
+    /// Starts over with all windows, without cancelling the downloads in flight.
     fn plan(&mut self, work: &mut Work<'_>) {
         self.stop_stage(work);
         self.is_check_owed = false;
@@ -223,7 +222,7 @@ impl CatchUp {
             people_max = windows.first().map_or(0, people);
         }
         let habits = work.peer.known().habits();
-        // A check may prove nothing. A collector repeats such a one only at audits.
+        // A collector repeats an inconclusive list check only at audits.
         let can_wait = is_for_people
             && matches!(self.occasion, Occasion::Return | Occasion::Addition)
             && self.stopped_checks == 0
@@ -242,7 +241,7 @@ impl CatchUp {
         windows.filter(|window| !self.completed.contains(&window.piece.key)).collect()
     }
 
-    /// Does what can be done now. True when the catch-up ends, once.
+    /// Makes as much progress as possible. Returns true exactly once, when the catch-up ends.
     pub(super) fn pump(&mut self, work: &mut Work<'_>) -> bool {
         loop {
             let is_last_stage = matches!(self.stage, Stage::Privileges(_));
@@ -295,8 +294,8 @@ impl CatchUp {
 
     fn compare(&mut self, work: &mut Work<'_>) -> Stage {
         self.retried_on = work.transfers.counts.connections;
-        // A relay may hold a request for gift wraps until a login. Early on, that wait is hidden behind
-        // the downloads from other relays, and a login comes before the rest is compared.
+        // A relay may stall a request for gift wraps until the client authenticates. Sending it early overlaps that
+        // wait with downloads from other relays, and triggers authentication before the main comparison.
         let mut windows =
             self.windows(&[Role::EarlyDeletions, Role::OtherDeletions, Role::Private, Role::Main]);
         self.planned = windows.iter().map(|window| window.piece.key).collect();
@@ -347,7 +346,7 @@ impl CatchUp {
             }
         }
         if self.settings.mode == Mode::Negentropy {
-            // Only a query shows whether the upstream refuses these kinds, or just their sets.
+            // Only a query shows whether the upstream withholds these kinds, or merely won't reconcile them.
             windows.retain(|window| self.is_apart(window));
         }
         self.paged = Window::merge(windows);
@@ -390,7 +389,7 @@ impl CatchUp {
         check.map_or(Stage::Idle, Stage::Privileges)
     }
 
-    /// Reacts to the setback of the stage. False if there is none.
+    /// Handles the current stage's setback. Returns false if there is none.
     fn take_setback(&mut self, work: &mut Work<'_>) -> bool {
         let setback = match &mut self.stage {
             Stage::Comparing(comparing) => comparing.setback.take(),
@@ -413,7 +412,7 @@ impl CatchUp {
         true
     }
 
-    /// Passes an event of the upstream on to the stage that waits for it.
+    /// Routes a peer event to the stage that is waiting for it.
     pub(super) fn handle(&mut self, event: PeerEvent, work: &mut Work<'_>) {
         use DownloadEvent::Unserved;
         match (&mut self.stage, event) {
@@ -460,7 +459,7 @@ impl CatchUp {
         }
     }
 
-    /// The upstream lists events and refuses requests for their ids. Pages may still bring them.
+    /// For an upstream that lists events but rejects requests by id. Pagination may still return them.
     fn fall_back_to_pages(&mut self, refused: Refused, work: &mut Work<'_>) {
         let text = format!("it does not give events by id: {}", refused.text);
         self.no_negentropy = Some(Refused::new(refused.kind, text));
@@ -470,7 +469,7 @@ impl CatchUp {
         }
     }
 
-    /// Takes the local side's part of a comparison.
+    /// Handles the result of the local side's reconciliation step.
     pub(super) fn reconciled(&mut self, id: ComparisonId, result: StepResult, work: &mut Work<'_>) {
         match &mut self.stage {
             Stage::Comparing(comparing) => comparing.reconciled(id, result, work),

@@ -1,14 +1,14 @@
-//! Which spans of time were read page by page, for each piece of the filters.
+//! Tracks the time spans that have been synced by pagination, for each piece of the filters.
 //!
-//! A span counts only once the local side has answered all its events, and so has them on disk. It is
-//! never read whole again. Relays accept back-dated events, so three lanes skim it within a budget, and
-//! go on for as long as they find new events:
+//! A span counts as covered only once the local side has acknowledged all its events, which are then on disk. It is
+//! never read in full again. Because relays accept backdated events, three lanes skim the covered spans. Each lane has
+//! a budget, which it exceeds for as long as it finds new events:
 //!
-//! | lane | when | where | events |
+//! | lane | when | where | budget in events |
 //! |---|---|---|---|
 //! | newest | each catch-up | from where the previous one ended | 1 in 400 |
-//! | recent | each audit | the last three days, in turns | 1 in 50 |
-//! | past | each audit | all, in turns | all in 30 days |
+//! | recent | each audit | the last three days, in rotation | 1 in 50 |
+//! | past | each audit | the whole history, in rotation | all in 30 days |
 //!
 //! The [`Outline`]s of the pieces that were compared by NIP-77 are kept here too. They are
 //! dropped whenever the local side may lack an event that it had.
@@ -30,16 +30,16 @@ pub(super) const DAY_S: u64 = 24 * 3600;
 /// Gift wraps are back-dated by up to two days (NIP-59).
 const RECENT_S: u64 = 3 * DAY_S;
 
-/// An event may reach a relay so much later than its time says, by a slow signer or a wrong clock.
+/// How long after its `created_at` an event may reach a relay, because of a slow signer or a wrong clock.
 const LATE_S: u64 = 300;
 
-/// The time in which the past is read once.
+/// How long the `Past` lane takes to read the whole history once.
 pub(super) const ROTATION_S: u64 = 30 * DAY_S;
 
-/// A mirror that was stopped for long reads no more of the past at once than it would in this time.
+/// Caps the elapsed time in the `Past` lane's budget, so that a long downtime does not cause one large read.
 pub(super) const ROTATION_STEP_MAX_S: u64 = DAY_S / 6;
 
-/// How long the spans of a piece are kept that the filters do not have any more.
+/// How long a piece's spans are kept after the piece has left the filters.
 const UNUSED_S: u64 = 90 * DAY_S;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,18 +49,18 @@ pub(super) enum Lane {
     Past,
 }
 
-/// What was read of one piece.
+/// The coverage of one piece.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Covered {
     spans: Spans,
-    /// About how many events the spans hold, and from when to when.
+    /// The approximate number of events in the spans, and their time range.
     events: u64,
     extent: Option<Span>,
-    /// The seconds at which the lanes go on.
+    /// The timestamps at which the lanes resume.
     recent_until: Option<u64>,
     past_until: Option<u64>,
-    /// The time of day at which a span was last added.
+    /// The Unix time at which a span was last added.
     used_at: u64,
     /// The people of a collector's piece, so that later pieces can inherit its spans.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,28 +79,28 @@ struct Staged {
 #[derive(Debug, Default)]
 pub(super) struct Coverage {
     pub pieces: BTreeMap<PieceKey, Covered>,
-    /// Spans whose events are on their way into the local side.
+    /// Spans whose events the local side has not acknowledged yet.
     staged: VecDeque<Staged>,
-    /// Spans that must not be added in this round: of one piece, and of all.
+    /// Spans that must not be added in this round, for a single piece and for all pieces.
     barred: HashMap<PieceKey, Spans>,
     barred_for_all: Spans,
-    /// Pieces of which a page has brought a new event.
+    /// Pieces for which pagination has found a new event.
     pub news: HashSet<PieceKey>,
-    /// The private kinds that no page has had, and that the upstream may hide. Older programs do not record them.
+    /// Private kinds that no page has contained, so the upstream may be hiding them. Older releases omit this.
     pub unshown_kinds: Option<Vec<u16>>,
     pub outlines: BTreeMap<PieceKey, Outline>,
-    /// The outlines of the catch-up under way. They are kept if their windows end without a doubt.
+    /// The outlines of the current catch-up. They are kept only if all their differences are accounted for.
     pub staged_outlines: HashMap<PieceKey, Option<Outline>>,
     changes: u64,
 }
 
 impl Coverage {
-    /// Grows whenever [`Coverage::pieces`] changes.
+    /// A counter that increases whenever [`Coverage::pieces`] changes.
     pub(super) fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Has the record saved soon, also if no span was added.
+    /// Causes the record to be saved soon, even if no span was added.
     pub(super) fn note_change(&mut self) {
         self.changes += 1;
     }
@@ -109,14 +109,14 @@ impl Coverage {
         self.pieces.get(&piece).is_some_and(|covered| !covered.spans.is_empty())
     }
 
-    /// The parts of a window that are not read, the newest first.
+    /// The unread parts of a window, newest first.
     pub(super) fn unread(&self, window: &Window) -> Vec<Span> {
         let covered = self.pieces.get(&window.piece.key);
         let gaps = covered.map_or(&Spans::default(), |it| &it.spans).gaps(window.span);
         gaps.iter().rev().collect()
     }
 
-    /// Begins a round of reading, in which all spans may be added.
+    /// Begins a round of pagination, with no span barred.
     pub(super) fn begin_round(&mut self, wall: Timestamp) {
         self.barred.clear();
         self.barred_for_all = Spans::default();
@@ -126,7 +126,6 @@ impl Coverage {
         }
     }
 
-    /// Begins to record them, unless it does.
     pub(super) fn begin_unshown_kinds(&mut self) {
         self.unshown_kinds.get_or_insert_with(|| PRIVATE_KINDS.map(|kind| kind.0).to_vec());
     }
@@ -137,8 +136,8 @@ impl Coverage {
         }
     }
 
-    /// Has a window added as soon as the events of the ticket are answered. What lies after `until` is
-    /// still open to new events.
+    /// Queues a window, to be covered once the ticket's events are acknowledged. The part after `until` is left out,
+    /// because new events may still arrive there.
     pub(super) fn stage(
         &mut self,
         window: &Window,
@@ -153,7 +152,7 @@ impl Coverage {
         self.staged.push_back(Staged { ticket, piece: window.piece.key, span, events, extent });
     }
 
-    /// Has a span added to these pieces, whose events the live subscription has brought.
+    /// Like [`Self::stage`], for a span whose events arrived through the live subscription.
     pub(super) fn stage_live(
         &mut self,
         pieces: &[PieceKey],
@@ -184,7 +183,7 @@ impl Coverage {
         }
     }
 
-    /// Notes that the upstream has not shown all of a window.
+    /// Excludes a window from the coverage, because the upstream has not returned all its events.
     pub(super) fn bar(&mut self, window: &Window) {
         self.barred.entry(window.piece.key).or_default().insert(window.span);
         if let Some(covered) = self.pieces.get_mut(&window.piece.key) {
@@ -193,7 +192,7 @@ impl Coverage {
         self.changes += 1;
     }
 
-    /// Notes that the local side may lack events of this span.
+    /// Excludes a span from the coverage of every piece, because the local side may lack some of its events.
     pub(super) fn forget(&mut self, span: Span) {
         self.forget_outlines();
         self.barred_for_all.insert(span);
@@ -204,7 +203,6 @@ impl Coverage {
         self.changes += 1;
     }
 
-    /// Forgets the spans whose events were not answered.
     pub(super) fn drop_staged(&mut self) {
         self.staged.clear();
     }
@@ -213,8 +211,7 @@ impl Coverage {
         *self = Self { changes: self.changes + 1, ..Self::default() };
     }
 
-    /// What a lane reads of a window next, and about how many events. `elapsed_s` is the time since the
-    /// latest audit.
+    /// The span that a lane reads next, and its budget in events. `elapsed_s` is the time since the last audit.
     pub(super) fn next_skim(
         &self,
         window: &Window,
@@ -240,7 +237,7 @@ impl Coverage {
         Some((rest.unwrap_or(whole), budget as usize))
     }
 
-    /// The newest part of a span that should hold so many events, for a relay that ignores limits.
+    /// The newest part of a span that should hold about `budget` events, for a relay that ignores `limit`.
     pub(super) fn narrow(&self, piece: PieceKey, span: Span, budget: usize) -> Span {
         let Some(Covered { events, extent: Some(extent), .. }) = self.pieces.get(&piece) else {
             return span;
@@ -250,7 +247,7 @@ impl Coverage {
         if since <= extent.since { span } else { Span { since: since.max(span.since), ..span } }
     }
 
-    /// Notes where a lane goes on; `None` if it begins anew.
+    /// Records where a lane resumes; `None` if it starts over.
     pub(super) fn note_skimmed(&mut self, piece: PieceKey, lane: Lane, until: Option<u64>) {
         let Some(covered) = self.pieces.get_mut(&piece) else { return };
         match lane {
@@ -262,7 +259,7 @@ impl Coverage {
     }
 }
 
-/// What only collectors keep.
+/// Methods that only collectors use.
 impl Coverage {
     /// Gives each new piece the spans that were read for all of its people in other pieces.
     pub(super) fn inherit(&mut self, windows: &[Window], wall: Timestamp) {
@@ -290,7 +287,7 @@ impl Coverage {
         }
     }
 
-    /// What all these pieces have read. A piece stands there once for each person whom it passes on.
+    /// The intersection of the parents' coverage. A parent is listed once for each person inherited from it.
     fn common_part(&self, parents: &[PieceKey]) -> Covered {
         let mut common = Covered { spans: vec![Span::ALL].into(), ..Covered::default() };
         for parent in parents.iter().map(|key| &self.pieces[key]) {
@@ -302,8 +299,7 @@ impl Coverage {
         common
     }
 
-    /// The end of a span that was read: what lies after its newest event, and at least the time
-    /// by which a new event may be back-dated.
+    /// The part of a covered span that follows its newest event, extended if necessary to allow for backdating.
     pub(super) fn after_newest(&self, window: &Window, span: Span) -> Span {
         let extent = self.pieces.get(&window.piece.key).and_then(|covered| covered.extent);
         let late_s = if window.piece.role == Role::Private { RECENT_S } else { LATE_S };
@@ -314,8 +310,8 @@ impl Coverage {
 
 /// Outlines.
 impl Coverage {
-    /// Returns the earlier outline, unless it has expired or the clock has gone back, and reserves a place for
-    /// the next. If the outlines are forgotten during the survey, that place is gone too.
+    /// Returns the previous outline, unless it has expired or the clock has gone back, and reserves a slot for the next
+    /// one. Forgetting the outlines during the survey also removes that slot.
     pub(super) fn begin_outline(&mut self, key: PieceKey, wall: Timestamp) -> Option<Outline> {
         self.staged_outlines.insert(key, None);
         self.outlines.retain(|_, outline| (outline.taken_at..outline.expires_at).contains(&wall.0));

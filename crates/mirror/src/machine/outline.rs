@@ -35,7 +35,7 @@ pub(super) struct Outline {
     /// Only an upload depends on additions to the local set. The store reports its removals.
     pub local: Option<Parts>,
     pub span: Span,
-    /// The times of day at which the outline was taken, and from which the whole set is compared again.
+    /// The Unix times at which the outline was taken, and after which the whole set is compared again.
     pub taken_at: u64,
     pub expires_at: u64,
 }
@@ -71,16 +71,16 @@ enum Stage {
     },
 }
 
-/// Questions one set, beginning with the answer to a [`mismatch`] of everything.
+/// Finds the changed parts of one set, starting from the response to a [`mismatch`] of the full range.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     earlier: Option<Parts>,
     refinements_max: u32,
     question_parts_max: usize,
     stage: Stage,
-    /// `None` if the set is empty, as it also seems while a relay fails.
+    /// `None` if the set is empty, because a failing relay can also present an empty set.
     pub taken: Option<Parts>,
-    /// The answer that those parts came from. It can open a comparison of the whole set.
+    /// The response that `taken` came from. It can be reused to start a comparison of the whole set.
     pub whole_answer: Vec<u8>,
     pub changed: Spans,
 }
@@ -91,18 +91,18 @@ impl Survey {
         Self { earlier, refinements_max, question_parts_max, ..Self::default() }
     }
 
-    /// How often the new outline's first parts were split.
+    /// How many times the new outline's top-level parts were split.
     pub(super) fn refinements(&self) -> u32 {
         self.taken.iter().flat_map(Parts::finest).count().max(16).ilog(16) - 1
     }
 
-    /// Whether none of several earlier parts is left, as after a wipe.
+    /// Whether the previous outline had several parts and all have changed, as after a wipe.
     pub(super) fn is_replaced(&self) -> bool {
         self.earlier.as_ref().is_some_and(|earlier| earlier.finest().count() > 1)
             && self.changed.covers(Span::ALL)
     }
 
-    /// Returns the next question, or `None` at the end.
+    /// Returns the next message to send, or `None` once the survey is finished.
     pub(super) fn handle_answer(&mut self, answer: &[u8]) -> Option<Vec<u8>> {
         match self.stage {
             Stage::Top => {
@@ -146,7 +146,7 @@ impl Survey {
                     return self.refine(self.refinements_max);
                 }
                 self.stage = Stage::Measure { depth: depth + 1 };
-                // An `Initiator` only takes up ranges that its last message covered.
+                // An `Initiator` only processes ranges that its last message covered.
                 Some(mismatch([upper, Bound::INFINITY]))
             }
             _ if depth == 0 => self.give_up(),
@@ -185,14 +185,14 @@ impl Survey {
     }
 }
 
-/// The question that has the ranges up to these bounds split.
+/// A message that makes the other side split the ranges that end at these bounds.
 pub(super) fn mismatch(bounds: impl IntoIterator<Item = Bound>) -> Vec<u8> {
     let mut question = Writer::default();
     bounds.into_iter().for_each(|bound| question.push(&bound, &MISMATCH));
     question.finish()
 }
 
-/// Stands in for the upstream's first answer, so that only these spans are compared.
+/// Stands in for the upstream's first response, so that only these spans are compared.
 pub(super) fn differing_in(spans: &Spans) -> Vec<u8> {
     let mut answer = Writer::default();
     for Span { since, until } in spans.iter() {
@@ -213,7 +213,7 @@ fn ranges(message: &[u8]) -> impl Iterator<Item = Range<'_>> {
     Ranges::new(message).into_iter().flatten()
 }
 
-/// The answer with fingerprints in place of its lists, if it describes a whole set that is not empty.
+/// Replaces a response's id lists with fingerprints. `None` unless it describes a whole, non-empty set.
 fn fingerprints(answer: &[u8]) -> Option<Vec<u8>> {
     let mut message = Writer::default();
     let mut end = Bound::ZERO;

@@ -1,13 +1,12 @@
-//! Asks the operator's program (`up_plugin`) about every event before it goes to the upstream.
+//! Submits every event to the operator's write policy plugin (`up_plugin`) before it is uploaded.
 //!
 //! ```text
 //! machine --EVENT--> waiting --> asked --accepted--> upstream
 //!    ^                             |
-//!    +--------- OK false ----------+ refused, or the program has failed
+//!    +--------- OK false ----------+ rejected, or the plugin has failed
 //! ```
 //!
-//! The machine takes the program's refusals for those of the upstream. Only an `accept` lets an event
-//! pass.
+//! To the machine, the plugin's rejections look like the upstream's. Only an `accept` lets an event pass.
 
 use std::collections::{HashMap, VecDeque};
 use std::thread::{self, JoinHandle};
@@ -24,14 +23,14 @@ use zeolite_proto::{EventId, FromRelay, Timestamp};
 use crate::machine::Input;
 use crate::settings::Settings;
 
-/// Questions without an answer: enough to keep a program busy.
+/// Maximum outstanding requests: enough to keep a plugin busy.
 const ASKED_MAX: usize = 64;
 
-/// Bytes of messages that wait for their question. The machine sends at most 16 MiB of records
-/// without an answer, whose JSON is usually twice as long.
+/// Maximum size of the messages queued for the plugin. The machine has at most 16 MiB of unacknowledged records in
+/// flight, and their JSON is usually twice as long.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// Characters of the program's message that are kept, as of a relay's.
+/// The plugin's message is truncated to the same length as a relay's.
 const MESSAGE_CHARS_MAX: usize = 300;
 
 const EVENT_HEAD: &str = "[\"EVENT\",";
@@ -58,14 +57,14 @@ pub(super) struct UpPolicy {
     thread: Option<JoinHandle<()>>,
     waiting: VecDeque<HeldEvent>,
     waiting_bytes: usize,
-    /// The open questions by their tokens. `None` if the event's connection has ended.
+    /// The outstanding requests, by token. `None` if the event's connection has ended.
     asked: HashMap<u64, Option<HeldEvent>>,
     next_token: u64,
     verdicts: Vec<Verdict>,
 }
 
 impl UpPolicy {
-    /// `None` if the settings name no program. The first event starts it.
+    /// `None` if no `up_plugin` is set. The plugin's process starts with the first event.
     pub(super) fn new(settings: &Settings) -> Option<Self> {
         let command = settings.up_plugin.as_deref()?;
         let rules = Rules {
@@ -187,8 +186,8 @@ fn serve(mut runner: Runner, inbox: &Receiver<Request>, decided: &mpsc::Unbounde
 }
 
 impl Settings {
-    /// Fails if the program that `up_plugin` names cannot be started. The program is not run, so a
-    /// command that begins with syntax of the shell always passes.
+    /// Fails if the program that `up_plugin` names cannot be started. The program is not run, so a command that begins
+    /// with shell syntax always passes.
     pub fn check_up_plugin(&self) -> io::Result<()> {
         let checked = self.up_plugin.as_deref().map_or(Ok(()), check_command);
         checked.map_err(|why| io::Error::other(format!("up_plugin cannot be started: {why}")))
@@ -211,8 +210,8 @@ fn event_id(json: &str) -> Option<EventId> {
     EventId::from_hex(serde_json::from_str::<WithId<'_>>(json).ok()?.id).ok()
 }
 
-/// The `msg` of an answer, on one line. A [`Ruling`] has it only in the form for a client, with a
-/// prefix that the program may not have written.
+/// The `msg` of a response, on one line. A [`Ruling`] holds only the text for clients, with a prefix that the plugin
+/// may not have written.
 fn program_message(answer: &[u8]) -> String {
     let answer: serde_json::Value = serde_json::from_slice(answer).unwrap_or_default();
     let message = answer["msg"].as_str().unwrap_or_default().trim();
@@ -227,7 +226,7 @@ fn program_message(answer: &[u8]) -> String {
 mod tests {
     use super::*;
 
-    /// Answers each question with these members.
+    /// A plugin that responds to each request with these JSON fields.
     fn answering(members: &str) -> String {
         let id = r#"id=${line#*'"id":"'}; id=${id%%'"'*}"#;
         format!(r#"while read -r line; do {id}; printf '{{"id":"%s",%s}}\n' $id '{members}'; done"#)
@@ -242,7 +241,7 @@ mod tests {
         format!(r#"["EVENT",{{"id":"{number:064x}"}}]"#)
     }
 
-    /// The messages that pass, and the texts of the refusals.
+    /// The messages that pass, and the reasons for the rejections.
     async fn texts(policy: &mut UpPolicy, count: usize) -> Vec<String> {
         let mut texts = Vec::new();
         while texts.len() < count {

@@ -38,12 +38,12 @@ use crate::machine::verdict::Observation;
 use crate::machine::window::{PieceKey, Role, Window};
 use crate::settings::Settings;
 
-/// The newest events by which each set is checked.
+/// How many of the newest events are fetched with `REQ` to cross-check each set.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SampleSizes {
     pub usual: u64,
-    /// The size at a relay that ignores limits. A check leaves small samples out there, and the habit
-    /// may show at any time of a catch-up.
+    /// The size for a relay that ignores `limit`, where the check skips small samples. Both sizes are needed because
+    /// this behaviour may be discovered at any point in a catch-up.
     pub unlimited: u64,
 }
 
@@ -55,25 +55,25 @@ struct Comparison {
     task: Task,
     frame_bytes_max: usize,
     outlining: Option<Outlining>,
-    /// The answer to the local side's first message, if a survey has made it unnecessary to send.
+    /// The response to the local side's first message, if a survey has made the round trip unnecessary.
     first_answer: Option<Vec<u8>>,
-    /// The next message, until there is room for what its answer may list.
+    /// The next message, held back until the queues have space for the ids that its response may list.
     held: Option<Vec<u8>>,
     is_answered: bool,
-    /// All differences are known, and the session belongs to the check.
+    /// All differences are known, and `check` now uses the NIP-77 session.
     is_compared: bool,
     check: Option<SetCheck>,
-    /// Local events that the set lacks. They wait for its check, since a truncated set also lacks
+    /// Local events that the upstream's set lacks. Their upload waits for `check`, since a truncated set also lacks
     /// events that the relay has.
     unsent: Vec<EventId>,
-    /// Something was found that nothing explains.
+    /// A difference was found that is not yet accounted for.
     differs: bool,
-    /// There was no room for all that was found.
+    /// Some differences did not fit into the transfer queues.
     is_cut: bool,
 }
 
 impl Comparison {
-    /// Opens the local set, from the first change on.
+    /// Opens the local set, starting at the earliest changed span.
     fn start(&mut self, work: &mut Work<'_>) {
         let Task { window, changed, .. } = &self.task;
         let mut span = window.span;
@@ -120,7 +120,7 @@ pub(super) struct Comparing {
 }
 
 impl Comparing {
-    /// `windows` have their deletions first.
+    /// In `windows`, the windows for deletion requests must come first.
     pub(super) fn new(
         windows: Vec<Window>,
         sample_sizes: SampleSizes,
@@ -154,7 +154,7 @@ impl Comparing {
         self.retries.resume_at
     }
 
-    /// Does what can be done now. At the end it returns the windows that it could not compare.
+    /// Makes as much progress as possible. Once finished, returns the windows that it could not compare.
     pub(super) fn pump(&mut self, work: &mut Work<'_>) -> Option<Vec<Window>> {
         self.pump_comparison(work);
         while self.comparison.is_none() && self.setback.is_none() {
@@ -238,7 +238,7 @@ impl Comparing {
         let Some(checked) = checked else { return };
         let is_set_trusted = match checked {
             Checked::Whole | Checked::Outdated { is_explained: true } => true,
-            // The sets of a busy relay may always be outdated, so only the first is doubted.
+            // A busy relay's set may always be outdated, so it is distrusted only in the first round.
             Checked::Outdated { is_explained: false } => comparison.task.rounds > 0,
             Checked::Contradicted(_) | Checked::Unproven(_) => false,
         };
@@ -251,7 +251,7 @@ impl Comparing {
         work.peer.client.note_gain();
         match checked {
             Checked::Whole | Checked::Outdated { is_explained: true } if !differs => {}
-            // A set that a passing fault has emptied must not be taken for the rest of a cut one.
+            // Check the next set too: if a transient fault empties it, the remaining differences would seem resolved.
             Checked::Whole | Checked::Outdated { is_explained: true } if is_cut => {
                 self.note_dirty(Task { is_checked: false, ..task }, is_cut, work);
             }
@@ -296,12 +296,12 @@ impl Comparing {
                 let Task { window, rounds, .. } = task;
                 work.evidence.add(Observation::StillDiffers { span: window.span, rounds });
             }
-            // Otherwise both sets change while they are compared, and all that was found was moved.
+            // Otherwise the sets keep changing, but every difference found has been transferred.
         }
         !self.queue.waiting.is_empty()
     }
 
-    /// Keeps a window for the end of the round. A dry run transfers nothing, and so has only one.
+    /// Queues a window for review at the end of the round. A dry run transfers nothing, so it needs no second round.
     fn note_dirty(&mut self, task: Task, is_cut: bool, work: &Work<'_>) {
         if !self.is_dry_run {
             let has_moved = task.moved < work.transfers.moved();
@@ -367,7 +367,7 @@ impl Comparing {
         }
     }
 
-    /// Takes what the upstream says in the session.
+    /// Handles an event from the upstream's NIP-77 session.
     pub(super) fn take_session(&mut self, event: SessionEvent, work: &mut Work<'_>) {
         let Some(comparison) = &mut self.comparison else { return };
         match (event, &mut comparison.check) {
@@ -394,10 +394,10 @@ impl Comparing {
 
     fn interrupt(&mut self, text: String, work: &mut Work<'_>) {
         let Some(Comparison { mut task, differs, .. }) = self.end_comparison(work) else { return };
-        // Some relays end a session at a question that they do not expect.
+        // Some relays end the session at a survey's unusual messages, so a second interruption disables the survey.
         task.is_outlined &= self.retries.interruptions == 0;
         if differs {
-            // The differences found so far are being moved, and the next round finds the rest.
+            // The differences found so far are being transferred, and the next round finds the rest.
             return self.queue.dirty.push(task);
         }
         if !self.retries.note_interruption(work.peer.is_up()) {
@@ -408,7 +408,7 @@ impl Comparing {
         }
     }
 
-    /// Takes the local side's part of a comparison.
+    /// Handles the result of the local side's reconciliation step.
     pub(super) fn reconciled(&mut self, id: ComparisonId, result: StepResult, work: &mut Work<'_>) {
         if self.comparison.as_ref().is_none_or(|comparison| comparison.id != Some(id)) {
             return;
@@ -487,7 +487,7 @@ impl Comparing {
         }
     }
 
-    /// Replaces a window that is too large by its halves, the newer first, a bounded number of times.
+    /// Splits a window that is too large in two, and queues the newer half first. The number of splits is bounded.
     fn split(&mut self, window: Window, text: String, work: &mut Work<'_>) {
         work.peer.client.note_gain();
         let is_hopeless =
@@ -509,22 +509,22 @@ impl Comparing {
         }
     }
 
-    /// Leaves this window for pages, and goes on with the others.
+    /// Leaves this window for pagination, and continues with the others.
     pub(super) fn leave_only(&mut self, window: Window) {
         if window.piece.role != Role::EarlyDeletions {
             self.queue.left.push(window);
         }
     }
 
-    /// Leaves this window and all of its role for pages. The upstream may still reconcile the main
-    /// filter if it refuses that of deletions.
+    /// Leaves all windows with this window's role for pagination. Other roles continue, because an upstream that
+    /// rejects the filter for deletion requests may still reconcile the main filter.
     pub(super) fn leave(&mut self, window: Window, refused: Refused, work: &mut Work<'_>) {
         let role = window.piece.role;
         self.queue.leave(window);
         self.retries.interruptions = 0;
         self.splits.large_seconds = 0;
         if role == Role::Private && refused.kind == Refusal::Auth && !work.peer.has_key {
-            // Pages would be refused too, at some relays only after a wait for the login.
+            // Pagination would be rejected too, and some relays would first wait for authentication.
             let left = self.queue.left.extract_if(.., |window| window.piece.role == role);
             left.for_each(|window| unstage(&window, work));
             return work.evidence.add(Observation::PrivateRefused(refused.text));

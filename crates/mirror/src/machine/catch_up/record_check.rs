@@ -1,6 +1,6 @@
-//! Tests the record by samples, since either side may have lifted a restriction: events that the upstream has
-//! withheld, private kinds that its pages have never had, and events that either side has rejected. If one of them
-//! now gets through, the catch-up does without that part of the record.
+//! Validates the record by sampling, since either side may have lifted a restriction. The samples are events that the
+//! upstream has withheld, private kinds that it has never returned, and events that either side has rejected. If a
+//! sample now gets through, that part of the record is discarded.
 
 use zeolite_client::PRIVATE_KINDS;
 use zeolite_proto::Filter;
@@ -14,20 +14,20 @@ use crate::machine::strategy::Effort;
 use crate::machine::transfers::{Mark, Origin};
 use crate::machine::window::Window;
 
-/// Pieces that are asked for private kinds with the full effort, and the limit of each request.
+/// How many pieces are probed for private kinds at `Effort::Full`, and the `limit` of each probe.
 const PIECES_MAX: usize = 4;
 const PRIVATE_EVENTS: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct RecordCheck {
-    /// Requests for events that are missing here, and the reason for each. They are sent first.
+    /// Requests for events that the local side lacks, each with the recorded reason. They are sent first.
     by_id: Vec<(Filter, Mark)>,
-    /// Private kinds that its pages have never had, in spans that were read.
+    /// Requests for private kinds that the upstream has never returned, within spans that are already covered.
     unshown: Vec<Filter>,
 }
 
 impl RecordCheck {
-    /// `retries` if rejected events are due for another try.
+    /// `retries` is true if rejected events are due for another try.
     pub(super) fn new(windows: &[Window], retries: bool, work: &mut Work<'_>) -> Self {
         if retries && work.transfers.direction.is_up() {
             work.transfers.ledger.refused_sample.ids().for_each(|id| _ = work.peer.upload.push(id));
@@ -49,7 +49,7 @@ impl RecordCheck {
         Self { by_id: by_id.collect(), unshown }
     }
 
-    /// True at the end.
+    /// Sends the next probe. Returns true once the check is finished.
     pub(super) fn pump(&mut self, work: &mut Work<'_>) -> bool {
         let next = self.by_id.last().map(|(filter, _)| filter).or(self.unshown.last());
         if let Some(filter) = next.filter(|_| work.peer.probe.is_idle()) {
@@ -96,9 +96,9 @@ impl RecordCheck {
                 events.iter().for_each(|event| work.coverage.note_shown(event.kind()));
                 work.coverage.forget(Span::ALL);
             }
-            // Nothing says that an older program was shown less.
+            // An older release did not record the kinds, so there is no evidence that any were hidden from it.
             Ok(_) => PRIVATE_KINDS.into_iter().for_each(|kind| work.coverage.note_shown(kind)),
-            // A refusal is what the record expects, and no trouble.
+            // A rejection confirms the record, so it is not reported as a problem.
             Err(_) => _ = work.peer.client.take_trouble(),
         }
         self.unshown.clear();

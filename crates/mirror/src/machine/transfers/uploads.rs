@@ -7,22 +7,22 @@ use super::{Found, Mark, Transfers};
 use crate::machine::peer::{DownloadEvent, Peer};
 use crate::machine::verdict::Observation;
 
-/// By how much the queue of live events may exceed its bound if no audit will find what is dropped.
+/// With `live_only`, the upload queue is this many times larger, because no audit will recover a dropped event.
 const LIVE_ONLY_QUEUE_TIMES: usize = 4;
 
 impl Transfers {
-    /// Whether it is open if the upstream has an event of the local side.
+    /// Whether it is still unknown if the upstream has this local event.
     pub(in crate::machine) fn is_unknown_there(&self, id: &EventId) -> bool {
         !self.ledger.is_present(id) && !self.ledger.is_explained_there(id)
     }
 
-    /// Notes that the relay in the place of the store lists an event and does not give it.
+    /// Notes that the `--into` relay lists an event but does not serve it.
     pub(in crate::machine) fn note_withheld_here(&mut self, id: &EventId) {
         self.ledger.mark(id, Mark::Refused);
     }
 
-    /// As [`Self::send`] for what a NIP-77 set lacks. Events that the upstream has just accepted are not sent
-    /// again, since relays hide private events and some truncate their sets. A restore asks for them by id.
+    /// Like [`Self::send`], for events missing from a NIP-77 set. Events that the upstream has just accepted are not
+    /// resent, since relays hide private events and some truncate their sets. A restore requests them by id.
     pub(in crate::machine) fn send_unlisted(&mut self, have: &[EventId], peer: &mut Peer) -> Found {
         let is_hidden = |id: &EventId| {
             let is_restored = self.with_delivery(|delivery| delivery.has_accepted(id));
@@ -42,7 +42,7 @@ impl Transfers {
         found
     }
 
-    /// Takes the result of a restore's lookup during a comparison.
+    /// Handles the result of a restore's lookup during a comparison.
     pub(in crate::machine) fn take_lookup(&self, event: DownloadEvent) {
         self.with_delivery(|delivery| match event {
             DownloadEvent::Came(event) => delivery.note_served(&event.id()),
@@ -52,7 +52,7 @@ impl Transfers {
         });
     }
 
-    /// Begins to send what only the local side has.
+    /// Queues the upload of events that only the local side has.
     pub(in crate::machine) fn send(&mut self, have: &[EventId], peer: &mut Peer) -> Found {
         let mut found = Found::default();
         self.with_delivery(|delivery| have.iter().for_each(|id| delivery.note_absent(*id)));
@@ -77,8 +77,8 @@ impl Transfers {
         found
     }
 
-    /// Begins to send what a restore has found missing, in its order, and then to ask for what was rejected.
-    /// False if there is nothing. `is_compared` if no window is left for another stage.
+    /// Queues a restore's missing events in order, and afterwards lookups for the rejected ones. Returns false if there
+    /// is nothing to queue. `is_compared` is true if no window is left for a later stage.
     pub(in crate::machine) fn send_deferred(&mut self, is_compared: bool, peer: &mut Peer) -> bool {
         let Some(delivery) = &self.delivery else { return false };
         let mut delivery = delivery.lock();
@@ -94,7 +94,7 @@ impl Transfers {
         true
     }
 
-    /// Sends a new local event, unless it came from the upstream. False if there is no room for it.
+    /// Sends a new local event, unless it came from the upstream. Returns false if the upload queue is full.
     pub(in crate::machine) fn send_live(&mut self, event: Event, peer: &mut Peer) -> bool {
         let id = event.id();
         if event.kind().is_never_relayed() || !self.scope.offers(event.view()) {
@@ -120,7 +120,7 @@ impl Transfers {
         has_room
     }
 
-    /// Notes what became of an event at the upstream. Returns what that says about the result.
+    /// Records an upload's progress or outcome, and returns any observation for the verdict.
     pub(in crate::machine) fn note_upload(
         &mut self,
         event: UploadEvent,
@@ -137,7 +137,7 @@ impl Transfers {
                 self.count_fate(&fate);
                 self.with_delivery(|delivery| delivery.note_outcome(id, &fate));
                 self.note_fate(&id, why_sent, &fate);
-                // What a missing login means depends on whether other events get through.
+                // Whether missing authentication is a failure depends on whether other events get through.
                 if !matches!(fate, UploadOutcome::Barred(_)) {
                     return Observation::of_upload(id, fate);
                 }
@@ -146,7 +146,7 @@ impl Transfers {
         None
     }
 
-    /// Notes the outcome for an event whose absence is already explained. True if that outcome is news.
+    /// Records the outcome of resending a rejected or unlisted event. Returns true if it counts as a new upload.
     fn note_retry(&mut self, id: &EventId, fate: &UploadOutcome, peer: &mut Peer) -> bool {
         use UploadOutcome::{Accepted, Duplicate, Superseded, Unread};
         let is_second_try = self.ledger.has(id, Mark::Uploaded);
@@ -187,7 +187,7 @@ impl Transfers {
         }
         if let Some(word) = refusal_word(fate) {
             *counts.refused_there.entry(word).or_default() += 1;
-            // The policy program has kept it from being sent.
+            // `up_plugin` rejected the event, so it was never sent.
             counts.sent = counts.sent.saturating_sub(u64::from(word == "policy"));
         }
     }
@@ -202,7 +202,7 @@ impl Transfers {
                 self.note_present(id);
                 if why_sent == UploadReason::CatchUp {
                     self.ledger.mark(id, Mark::Uploaded);
-                    // Without a store nothing is read back, so only a repetition shows a hidden event.
+                    // Without a store the set is not read back, so only a `duplicate:` reveals a hidden event.
                     if !self.has_store && *fate == UploadOutcome::Duplicate {
                         self.note_unlisted(id);
                     }
@@ -231,7 +231,7 @@ impl Transfers {
     }
 }
 
-/// The word by which a relay's refusal of an event is counted.
+/// The label under which a rejected upload is counted.
 pub(in crate::machine) fn refusal_word(fate: &UploadOutcome) -> Option<&'static str> {
     match fate {
         UploadOutcome::Superseded => Some("duplicate"),

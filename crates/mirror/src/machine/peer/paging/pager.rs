@@ -1,4 +1,4 @@
-//! Reads one span from its end to its beginning, and decides what the pages prove.
+//! Paginates through one time span, from newest to oldest, and decides whether it has been read completely.
 //!
 //! ```text
 //!   Page --nothing new--> Reach --nothing older--> Below --empty--> Ladder --> Narrow --> Done
@@ -6,10 +6,9 @@
 //!    +-+--------------------+------- events ---------+----------------+----------+
 //! ```
 //!
-//! Each page begins a few events before the end of the one before. So no event that shares the last
-//! second is lost, and the overlap shows a relay whose answers differ. A short page proves nothing. A
-//! span is read when a page reaches below it, when the relay says so (NIP-67), or when all ways of asking
-//! for older events bring none.
+//! Each page overlaps the previous one by a few events. This keeps events that share the last timestamp from being
+//! skipped, and exposes a relay whose responses are inconsistent. A short page proves nothing. A span is complete when
+//! a page reaches below it, when the relay says so (NIP-67), or when every way of requesting older events returns none.
 
 mod bottom;
 mod repetition;
@@ -26,76 +25,75 @@ use super::steadiness::Steadiness;
 use crate::machine::span::Span;
 use crate::machine::window::{Item, Window};
 
-/// The first page of a piece of which the past is read. Usually little is new.
+/// The first `limit` for a piece whose history is already synced, where little is usually new.
 const SMALL_LIMIT: usize = 4;
 
-/// The first page of a recent gap. It is large, so that hidden events do not fill it.
+/// The first `limit` for a recent gap. It is large, so that hidden events do not fill the page.
 const RECENT_GAP_LIMIT: usize = 100;
 
-/// By how much the limit grows after a page with new events.
+/// The factor by which the limit grows after a page with new events.
 const LIMIT_GROWTH: usize = 8;
 
-/// Requests in a row that leave the cursor where it is. A whole ladder takes about 200.
+/// Maximum consecutive requests that do not move the cursor. A whole [`Ladder`] takes about 200.
 const STALLS_MAX: u32 = 400;
 
-/// Events that have come and are not reported: three pages of the largest size, 5 MB with `known`.
+/// Maximum events received but not yet reported: three pages of the largest size, or 5 MB including `known`.
 const ITEMS_MAX: usize = 64 * 1024;
 
 /// Pages that a span keeps when the older part of it is split off.
 const PAGES_KEPT: u64 = 8;
 
-/// The span of a page for a crowded second, and the failures in a row after which one is asked for. chorus
-/// takes a large limit only for less than two hours.
+/// The time range requested for a second with many events, and the consecutive failures that trigger this request. The
+/// relay chorus accepts a large limit only for a range of less than two hours.
 const SHORT_SPAN_S: u64 = 7_000;
 const FAILURES_BEFORE_SHORT_SPAN: u32 = 2;
 
-/// What is known of a window before it is read.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::machine) struct PageOptions {
     pub past: Past,
-    /// Whether an empty page is worth further requests. With many pieces only the first ones are.
+    /// Whether to search below an empty page. If there are many pieces, only the first few do.
     pub is_thorough: bool,
 }
 
-/// What was read of a window's piece before.
+/// Whether the history of a window's piece has been synced before.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::machine) enum Past {
     Unread,
     #[default]
     Read,
-    /// The window is the short time since a collector's latest visit. An empty page ends it: to look below would
-    /// bring known events for each piece at each relay, and the next audit reads the window again.
+    /// The window is the short period since a collector's last visit. An empty page ends it, because searching below
+    /// would fetch known events for every piece at every relay, and the next audit rereads the window.
     JustRead,
 }
 
-/// The pages that have brought something new.
+/// Statistics on the pages that contained new events.
 #[derive(Debug, Default)]
 struct Advances {
     count: u64,
-    /// Seconds that the latest spanned.
+    /// The time range of the last such page.
     seconds: u64,
-    /// The latest was smaller than the relay can make them.
+    /// The last page held fewer events than the relay could have returned.
     was_short: bool,
-    /// The latest was at least half full. Hidden events make nearly every page a little short.
+    /// The last page was at least half full. Hidden events make nearly every page a little short.
     was_large: bool,
 }
 
 #[derive(Debug)]
 enum Step {
     Page,
-    /// The second of the cursor again, without `since`: does the answer reach older events? So many
-    /// places of that second go to repeated events.
+    /// Requests the cursor's second again, without `since`, to see whether the response reaches older events. The limit
+    /// allows for `repeats` events that the relay sends twice.
     Reach {
         repeats: usize,
     },
-    /// A short span that ends with the second of the cursor, since the relay fails on large pages of long ones.
+    /// Requests a short range that ends at the cursor, because the relay fails on large pages over long ranges.
     ShortSpan,
-    /// A page without `since` from below the second of the cursor, of which so many events have come.
+    /// Requests the events below the cursor, without `since`. `edge` events were received for the cursor's second.
     Below {
         edge: usize,
     },
     Ladder(Ladder),
-    /// A narrower filter, since the relay has shown nothing.
+    /// Tries a narrower filter, because the relay has returned no events at all.
     Narrow,
     Done,
 }
@@ -105,24 +103,24 @@ pub(super) struct Pager {
     window: Window,
     options: PageOptions,
     step: Step,
-    /// All seconds above it are read.
+    /// Everything newer than this timestamp has been read.
     cursor: u64,
-    /// The cursor before the latest page. The seconds above it are reported.
+    /// The cursor before the last page. Everything newer has been reported.
     reported: u64,
-    /// The second at which the next page begins.
+    /// The timestamp at which the next page begins.
     until: u64,
-    /// The events up to that second that have come.
+    /// The received events up to `until`, which the next page should repeat.
     known: HashSet<Item>,
-    /// The events that have come and are not reported.
+    /// The events received but not yet reported.
     items: Vec<Item>,
     /// The limit of the next page, if it is not the usual one.
     limit: Option<usize>,
     advances: Advances,
     steadiness: Steadiness,
     stalls: u32,
-    /// Pages in a row on which the relay has failed.
+    /// Consecutive pages that the relay has failed to serve.
     failures: u32,
-    /// A page was asked for as if its bounds were inclusive.
+    /// A page was requested on the assumption that `since` and `until` are inclusive.
     trusts_bounds: bool,
     shown: Shown,
 }
@@ -156,7 +154,7 @@ impl Pager {
         self.window.span.since
     }
 
-    /// Whether an event of a page is wanted, and has not just come.
+    /// Whether an event is in the unreported part of the span, and is not a repeat from the overlap.
     pub(super) fn is_new(&self, item: &Item) -> bool {
         (self.since()..=self.reported).contains(&item.0.0) && !self.known.contains(item)
     }
@@ -173,7 +171,7 @@ impl Pager {
         };
         let filter = &self.window.piece.filter;
         let since = self.since();
-        // Without `since`, a relay that ignores limits would send all its past.
+        // Without `since`, a relay that ignores `limit` would send its whole history.
         let open = if habits.ignores_limit { since } else { 0 };
         Some(match &self.step {
             Step::Page => {
@@ -186,11 +184,11 @@ impl Pager {
                 page(filter, self.cursor.saturating_sub(SHORT_SPAN_S), self.cursor, sizes.most)
             }
             Step::Below { .. } => {
-                // Only an event shows how the relay reads bounds, and all events may lie on them.
+                // Until an event arrives, the relay's bounds may be exclusive, and all events may lie exactly on them.
                 let may_be_exclusive = habits.bounds == Bounds::Unknown && self.is_blank();
                 let bounds = if may_be_exclusive { Bounds::Exclusive } else { habits.bounds };
                 let limit = if since == 0 { sizes.usual } else { 2 };
-                // At nostr-relay no event matches a filter without a condition. Widening leaves a `since` of 1.
+                // nostr-relay returns nothing for a filter without conditions. Widening turns this `since` into 1.
                 let is_bare = filter.value_count() == 0 && self.until == Span::ALL.until;
                 let open = if is_bare { open.max(2) } else { open };
                 Page::new(filter, Span { since: open, until: self.until }, limit, bounds)
@@ -205,7 +203,7 @@ impl Pager {
         })
     }
 
-    /// Asks for fewer events or pages at once, since the relay has failed on this many.
+    /// Requests fewer events or pages at once, after the relay has failed to serve `page`.
     pub(super) fn ask_for_less(&mut self, page: &Page, usual: usize) {
         if let Step::Ladder(ladder) = &mut self.step {
             return ladder.go_single();
@@ -220,7 +218,7 @@ impl Pager {
         self.limit = Some((page.limit / 2).min(usual).max(SMALL_LIMIT).max(2 * self.known.len()));
     }
 
-    /// Splits off what lies below the next few pages, to be read at the same time.
+    /// Splits off the part of the span below the next few pages, so that it can be read concurrently.
     pub(super) fn split(&mut self) -> Option<Self> {
         let kept = self.advances.seconds.checked_mul(PAGES_KEPT)?;
         let is_steady =
@@ -235,13 +233,13 @@ impl Pager {
         Some(Self { limit: None, ..older })
     }
 
-    /// A reader of another span of the same piece.
+    /// A pager for another span of the same piece.
     pub(super) fn spawn(&self, span: Span) -> Self {
         let past = if self.options.past == Past::Unread { Past::Read } else { self.options.past };
         Self::new(self.window.over(span), PageOptions { past, ..self.options })
     }
 
-    /// Takes an answer. `wall` is the time of day.
+    /// Handles the response to a page request. `wall` is the current Unix time.
     pub(super) fn turn(
         &mut self,
         page: &Page,
@@ -325,13 +323,12 @@ impl Pager {
         }
     }
 
-    /// Whether the last page is asked for again. A short span has too few pages to settle a doubt otherwise.
+    /// Whether to request the last page again. A short span has too few pages to confirm an inconsistency otherwise.
     fn repeats_overlap(&self) -> bool {
         matches!(self.step, Step::Page) && !self.known.is_empty() && self.steadiness.is_unsettled()
     }
 
-    /// Compares the beginning of a page with the end of the one before. If they disagree, that one is
-    /// asked for again.
+    /// Checks a page's overlap with the previous page. If they disagree, the previous page is requested again.
     fn agrees(&mut self, page: &Page, known: &mut Knowledge, out: &mut Vec<Report>) -> bool {
         if self.known.is_empty() || self.steadiness.is_unsteady() {
             return true;
@@ -362,7 +359,7 @@ impl Pager {
         false
     }
 
-    /// Whether a page and the one before have different events in their overlap, before the second `end`.
+    /// Whether this page and the previous one differ in the part of their overlap that is older than `end`.
     fn differs_before(&self, end: u64, page: &Page) -> bool {
         let is_new = |item: Item| item.0.0 > self.cursor && !self.known.contains(&item);
         let has_more = page.within(Span::ALL).filter(|(time, _)| time.0 < end).any(is_new);
@@ -372,7 +369,7 @@ impl Pager {
         has_more || has_less
     }
 
-    /// Has the events from the newest of this page on read by another reader.
+    /// For a relay that returns the oldest events first, hands the span above this page to another pager.
     fn leave_newer_events(&mut self, page: &Page, out: &mut Vec<Report>) {
         let extent = page.extent(self.window.span);
         if let Some(newest) =
@@ -386,7 +383,7 @@ impl Pager {
         }
     }
 
-    /// Moves the cursor behind a page that has brought something new.
+    /// Moves the cursor to the oldest event of a page that contained new events.
     fn advance(
         &mut self,
         page: &Page,
@@ -403,7 +400,7 @@ impl Pager {
             self.report_above(self.cursor, out);
             self.cursor = oldest;
         }
-        // After failures, the first pages are too small to show anything.
+        // After failures, the first pages are too small to reveal an inconsistency.
         let is_early = self.options.past == Past::Unread
             && (self.reported == self.window.span.until || self.limit.is_some());
         let overlap = self.steadiness.overlap(times.len(), is_early);
@@ -415,7 +412,7 @@ impl Pager {
         let full = page.limit.min(known.largest_answer());
         self.advances.was_short = page.places() < full;
         self.advances.was_large = 2 * page.places() >= full;
-        // Also after a short page: small ones overlap too little to show that a relay loses events.
+        // The limit grows even after a short page, because small pages overlap too little to reveal lost events.
         let grown = self.limit.map(|limit| limit * LIMIT_GROWTH);
         self.limit = grown.filter(|limit| *limit < sizes.usual);
         self.step = Step::Page;
@@ -436,7 +433,7 @@ impl Pager {
         self.go_below(Step::Page, out);
     }
 
-    /// Whether the relay has never shown an event of this piece.
+    /// Whether the relay has never returned an event for this piece.
     fn is_blank(&self) -> bool {
         self.options.past == Past::Unread && self.advances.count == 0
     }
