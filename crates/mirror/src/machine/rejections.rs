@@ -23,7 +23,7 @@ pub(super) struct Sample {
 }
 
 impl Sample {
-    /// Words with digits are timestamps, sizes or ids, and do not make another reason.
+    /// Words with digits are timestamps, sizes or ids, so they are ignored when reasons are compared.
     pub(super) fn add(&mut self, id: &EventId, reason: &str) {
         let words: String = reason.split(' ').filter(|it| !it.contains(char::is_numeric)).collect();
         self.ids.insert(short_hash(words) ^ u64::from(id.0[31] % EVENTS_PER_REASON), id.0);

@@ -88,7 +88,8 @@ enum Step {
     },
     /// Requests a short range that ends at the cursor, because the relay fails on large pages over long ranges.
     ShortSpan,
-    /// Requests the events below the cursor, without `since`. `edge` events were received for the cursor's second.
+    /// Requests the events below the cursor, without `since`. A non-zero `edge` is the size of a page that may have
+    /// been truncated within the cursor's second.
     Below {
         edge: usize,
     },

@@ -1,4 +1,4 @@
-//! What follows from a page that brings nothing new.
+//! Decides the next step after a page without new events.
 
 use zeolite_client::Knowledge;
 
@@ -7,7 +7,7 @@ use crate::machine::peer::paging::ladder::Climb;
 use crate::machine::peer::paging::page::{Flaw, Page, Report, Sizes};
 use crate::machine::span::Span;
 
-/// A page that ends with so many events of one second may be cut, although others were larger.
+/// A page that ends with this many events in one second may be truncated, even if other pages were larger.
 const CROWD_EVENTS: usize = 8;
 
 enum Next {
@@ -19,7 +19,7 @@ enum Next {
     Continue(Step),
     /// The cursor's second holds more events than any page.
     SkipDenseSecond,
-    /// Look below the cursor's second. If `edge` is not zero, its page may have been cut after so many events.
+    /// Continue with [`Step::Below`].
     LookBelow {
         edge: usize,
     },
