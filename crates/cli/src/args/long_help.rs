@@ -142,8 +142,9 @@ first rule that matches an event applies:
   age_s_max = \"1y\"
 
 When the store exceeds store.events_bytes_max, events are evicted until it fits: non-members'
-events and floods first, then the oldest. Deletion and vanish requests are kept unless they are
-part of a flood. Profiles and lists are evicted only if a rule names their kind.
+events and floods first, then the oldest. Non-members' events go first only while they take up
+more than a tenth of the limit. Deletion and vanish requests are kept unless they are part of a
+flood. Profiles and lists are evicted only if a rule names their kind.
 
 A running relay applies these rules every store.retention_s seconds, so this command is for when
 the relay is stopped. --dry-run also works while it is running.

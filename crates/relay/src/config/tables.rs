@@ -173,6 +173,7 @@ settings! { pub struct StoreConfig {
     head_bytes_max: usize = "128 MiB", size("1 MiB", "1 TiB");
     /// Size limit for stored events, not counting events that are always kept. When it is exceeded,
     /// the relay evicts non-members' events and floods first, and then the oldest events.
+    /// Non-members' events go first only while they take up more than a tenth of the limit.
     events_bytes_max: Option<usize> = "any", or("any", size("1 MiB", "64 TiB"));
     /// Keep replaced and deleted events in an archive, which `export --archived` reads.
     archive: bool = false, switch();
