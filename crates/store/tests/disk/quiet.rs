@@ -1,4 +1,8 @@
-//! What a quiet store writes. `docs/internals/store-format.md` lists the pages.
+//! Counts the disk writes of a store with little traffic.
+//!
+//! LMDB copies every page that a commit changes, along with its ancestors. One small event
+//! therefore costs six pages: the last leaf of `log` and its branch page, the `meta` table, LMDB's
+//! lists of tables and of free pages, and LMDB's meta page.
 
 use zeolite_store::Options;
 use zeolite_testkit::Factory;
