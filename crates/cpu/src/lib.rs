@@ -2,6 +2,16 @@
 //!
 //! All code that has several paths asks [`CpuFeature::is_enabled`], so that one environment variable
 //! selects the path to measure or to test. [`Sha256Lanes`] hashes eight messages at once.
+//!
+//! | feature | fallback |
+//! |---|---|
+//! | `sha` | Events that arrive in bulk are hashed eight at a time with AVX2. |
+//! | `avx512ifma` | Signatures are verified with AVX2. |
+//! | `avx2`, `bmi2` | Portable code replaces everything that depends on them. |
+//!
+//! The variable has no effect on third-party libraries. TLS, hex, base64 and checksums keep using
+//! these instructions, as does any hashing other than for event IDs and signatures, such as in
+//! NIP-77.
 
 #![warn(missing_docs)]
 #![deny(unsafe_code)]

@@ -19,6 +19,10 @@ impl Db {
     ///
     /// All rows are in memory, and updates of other feeds wait while they are first read. Give each
     /// filter a `limit`.
+    ///
+    /// Opening a feed costs one query. A new event costs CPU time only for the feeds that it
+    /// changes, no matter how many feeds are open. Writes wait for those feeds to be updated, so
+    /// many timelines that share the same busy authors will slow writes down.
     pub fn live(&self, filters: impl AsRef<[Filter]>) -> Result<Feed, Error> {
         let filters: Arc<[Filter]> = supported(&filters)?.into();
         let all = Arc::clone(&self.shared.subscriptions);

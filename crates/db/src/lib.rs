@@ -17,6 +17,10 @@
 //! | `nostr-sdk` | the trait `NostrDatabase` of nostr-sdk 0.44 for [`Db`] |
 //! | `nostr-sdk-0-45` | the same for nostr-sdk 0.45 |
 //!
+//! Unsigned events are hidden from nostr-sdk, because it would upload them. Unlike [`Db::query`], a
+//! query through the SDK may use `search`, but it does so by scanning every event that matches the
+//! rest of the filter.
+//!
 //! # A feed
 //!
 //! ```

@@ -1,5 +1,10 @@
 //! Carries an operator's removals to every node, and applies them to the store.
 //! [`RemovalLog`](crate::data_dir::removals::RemovalLog) decides which events are removed.
+//!
+//! Each node records the removed ids in `cluster-removals.jsonl`. Each id takes 43 bytes on disk
+//! and up to 60 bytes of memory, and there is no limit on their number. Lifting an author's ban
+//! adds a single line, which covers that author's events dated up to that moment but not other
+//! people's reposts of them.
 
 use std::sync::atomic::Ordering;
 

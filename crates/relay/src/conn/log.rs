@@ -3,6 +3,13 @@
 //!
 //! Strangers cause these lines, so their number is limited and their text is escaped.
 //! `scripts/deploy/fail2ban-filter.conf` depends on the order of the fields.
+//!
+//! - `user_agent` and `origin` hold the first 160 characters of those handshake headers, if
+//!   present. Clients can forge them.
+//! - `ms` is the time spent working on a `REQ`, a `COUNT` or a single NIP-77 message (`NEG`). It
+//!   includes waiting for the disk, but not waiting in the queue or for the client. A request is
+//!   logged when it crosses the threshold, and again with `finished=true` if it completes later.
+//!   `filters` shows five values from each list, up to 2,000 characters in all.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,4 +1,13 @@
-//! The page for browsers: one document, made of the files in `crates/relay/templates`.
+//! The web UI: one document, made of the files in `crates/relay/templates`.
+//!
+//! - The statistics exclude events of the kinds in `auth.private_kinds`.
+//! - The plots cover the last two minutes.
+//! - The web UI reads notes as an ordinary client, and the console has the same limits as any other
+//!   client.
+//! - Notes dated in the future are left out, and notes with a content warning (NIP-36) are hidden
+//!   until clicked.
+//! - Deleted notes disappear within a few seconds, and banned or expired notes within about half a
+//!   minute.
 
 mod activity;
 mod console;

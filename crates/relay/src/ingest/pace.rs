@@ -10,6 +10,15 @@
 //!
 //! Upstreams take turns, a part each. Small batches, which is how live events come, skip that line as
 //! long as they fit into an allowance that each slice renews. [`Pace`] decides, and [`Pacer`] waits.
+//!
+//! | when | combined throughput of all collectors |
+//! |---|---|
+//! | no client has published or queried for 10 seconds | unlimited |
+//! | clients are active | at most about 2,700 events per second, in small commits. Events with many tags count as more than one |
+//! | clients are active and commits are slow | lower, down to about 500 events per second |
+//!
+//! On Linux, collectors download and verify events on low-priority threads, and from Linux 6.12 on,
+//! client work preempts those threads immediately.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};

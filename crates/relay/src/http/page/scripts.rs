@@ -1,4 +1,14 @@
-//! The code of the page, and the security policy that lets browsers run nothing else.
+//! The web UI's scripts, and the security policy that lets browsers run nothing else.
+//!
+//! - A Content-Security-Policy allows only the web UI's own scripts and styles, identified by their
+//!   hashes. It forbids turning strings into markup, and forbids embedding the web UI in a frame.
+//! - The policy allows connections to the relay itself, and to `wss://` URLs for remote signers.
+//!   The web UI connects to another host only if the user pastes a `bunker://` URL that names it.
+//!   If the relay's own URL starts with `ws://`, the signer may also use `ws://localhost` or
+//!   `ws://127.0.0.1`, on any port.
+//! - Cryptography comes from nostr-tools and the noble libraries, and QR codes from uqr. The relay
+//!   serves these libraries at `/?library=HASH`, and the web UI loads them only when it needs a
+//!   remote signer or a QR code.
 
 use std::sync::LazyLock;
 
