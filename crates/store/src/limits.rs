@@ -276,6 +276,12 @@ pub(crate) const PROBLEMS_MAX: usize = 100;
 /// Entries between two reports of a check's progress: about 20 ms.
 pub(crate) const CHECK_PROGRESS_ENTRIES: u64 = 65_536;
 
+/// The buckets of a check's fingerprint: 64 kB, which stay in the CPU cache.
+pub(crate) const CHECK_BUCKETS: usize = 4_096;
+
+/// Suspect entries that a check sorts by event before comparing them: up to 12 MB.
+pub(crate) const CHECK_SUSPECT_ENTRIES: usize = 1 << 18;
+
 /// Pages between two reports of the check of pages: 1 MB.
 pub(crate) const CHECK_PROGRESS_PAGES: u64 = 256;
 

@@ -2,10 +2,11 @@
 //!
 //! The log is read once. Each record must be well formed, and must not be one that a deletion or a
 //! request to vanish covers. All entries that its events require add up to a fingerprint, which that
-//! of the runs on disk must equal. Only if it does not is each entry looked for from both sides. On
+//! of the runs on disk must equal. Only where it differs are entries looked up from both sides. On
 //! the way the timeline is added up and compared with the sums. The archive and its index are
 //! followed in both directions. Of all other tables the form of each entry is checked.
 
+mod fingerprint;
 mod gate;
 mod log;
 pub(crate) mod one_pass;

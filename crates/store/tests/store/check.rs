@@ -7,10 +7,10 @@
 use crate::test_store::TestStore;
 use heed::types::Bytes;
 use heed::{Database, RoTxn, RwTxn};
-use serde_json::Value;
+use serde_json::{Value, json};
 use zeolite_proto::{EventRef, Filter, Seq, Timestamp, Viewer};
 use zeolite_store::{
-    CheckReport, CheckStep, Options, Scan, ScanOptions, ScanState, SliceBudget, Store,
+    CheckReport, CheckStep, Options, Scan, ScanOptions, ScanState, SliceBudget, Store, Work,
 };
 use zeolite_testkit::Factory;
 
@@ -329,4 +329,34 @@ fn a_missing_sum_of_bytes_is_made_again() {
     assert_eq!(test.store().stored_bytes().unwrap(), bytes);
     assert_eq!(test.committer().stored_bytes(), bytes);
     test.assert_clean();
+}
+
+#[test]
+fn flipped_bit_in_a_list_is_found_by_looking_up_only_that_list() {
+    const TAGS: u64 = 100;
+    let mut factory = Factory::unsigned(1);
+    let tags: Value = (0..TAGS).map(|key| json!(["p", format!("{key:064x}")])).collect();
+    let list = |time| factory.draft(0).at(time).tags(tags.clone()).build();
+    let lists: Vec<_> = (NOW - 50..NOW).map(list).collect();
+    let mut test = TestStore::new(Options { map_bytes: 1 << 28, ..Options::default() });
+    test.admit(&lists, NOW);
+    test.commit_all();
+    test.flush_all();
+    test.close();
+    let (_, intact) = Work::measure(|| report_of(&test));
+
+    test.tamper("index_runs", |table, txn| {
+        change_index(table, txn, |keys| {
+            let at = index_key(keys, 9, 30);
+            keys[at][23] ^= 1;
+        });
+    });
+    let (report, corrupt) = Work::measure(|| report_of(&test));
+    let found: Vec<_> = report.problems.iter().map(ToString::to_string).collect();
+    let missing = "event 30 lacks an entry in the author family of the index";
+    let dangling = "the index has an entry for event 30, which does not have that value";
+    assert_eq!(found, [missing, dangling]);
+    // One lookup for each of its keys, and not a read of the list for each as well.
+    let extra_reads = corrupt.read_steps() - intact.read_steps();
+    assert!(extra_reads < TAGS * 3 / 2, "{extra_reads}");
 }

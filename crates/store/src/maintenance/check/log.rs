@@ -1,11 +1,9 @@
 //! The log, and what it requires of index and timeline.
 
-use std::hash::BuildHasher;
-
-use rustc_hash::FxBuildHasher;
 use zeolite_proto::{Address, EventId, EventRef, Kind, Outcome, PubKey, Seq, Timestamp};
 use zerocopy::IntoBytes;
 
+use super::fingerprint::Fingerprint;
 use super::gate::Gate;
 use super::records::{Record, for_each_record};
 use super::{Check, CheckProgress, CheckStep, Problem};
@@ -24,20 +22,6 @@ pub(super) struct Expected {
     pub(super) timeline: Fingerprint,
     /// The bytes of all events; `None` if one of them could not be read.
     pub(super) stored_bytes: Option<u64>,
-}
-
-/// Stands for a set of entries, in whatever order they were added. It detects accidents, not forgery.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Fingerprint {
-    pub(super) entries: u64,
-    sum: u64,
-}
-
-impl Fingerprint {
-    pub(super) fn add(&mut self, entry: &[u8]) {
-        self.entries += 1;
-        self.sum = self.sum.wrapping_add(FxBuildHasher.hash_one(entry));
-    }
 }
 
 /// Checks that read other events, and so must wait until all pages of the log have been checked.
@@ -127,8 +111,8 @@ impl Check<'_, '_> {
         }
         let (index, timeline) = self.entries_of(seq, event);
         if seq <= self.meta.indexed_through {
-            index.iter().for_each(|key| expected.index.add(key.0.as_bytes()));
-            expected.timeline.add(&timeline.0);
+            index.iter().for_each(|key| expected.index.add(seq, key.0.as_bytes()));
+            expected.timeline.add(seq, &timeline.0);
         } else {
             self.find(&index, &timeline)?;
         }
@@ -172,7 +156,7 @@ impl Check<'_, '_> {
         Ok(())
     }
 
-    /// What an event requires of index and timeline.
+    /// An event's index keys, sorted, and its timeline entry.
     pub(super) fn entries_of(
         &self,
         seq: Seq,
@@ -200,14 +184,19 @@ impl Check<'_, '_> {
         Ok(())
     }
 
-    /// Names all entries that events on disk lack.
-    pub(super) fn find_all(&mut self) -> Result<(), ReadError> {
+    /// Reports the entries that suspect events on disk lack.
+    pub(super) fn find_missing(
+        &mut self,
+        is_suspect: impl Fn(Seq) -> bool,
+    ) -> Result<(), ReadError> {
         let tables = self.snapshot.inner.tables;
         let through = self.meta.indexed_through;
         self.walk(tables.log, |check, key, value| {
             let seq = tables.log.seq_of(key)?;
-            let Ok(stored) = tables.read_event(seq, value) else { return Ok(()) };
-            if seq <= through.min(check.snapshot.ceiling()) {
+            if seq <= through.min(check.snapshot.ceiling())
+                && is_suspect(seq)
+                && let Ok(stored) = tables.read_event(seq, value)
+            {
                 let (index, timeline) = check.entries_of(seq, stored.event);
                 check.find(&index, &timeline)?;
             }

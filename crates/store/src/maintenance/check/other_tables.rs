@@ -4,11 +4,12 @@
 use zeolite_proto::{EventId, EventRef, Seq};
 use zerocopy::IntoBytes;
 
-use super::log::{Expected, Fingerprint};
+use super::fingerprint::Fingerprint;
+use super::log::Expected;
 use super::{Check, CheckProgress, CheckStep, Problem};
 use crate::archive::{id_of_key, index_keys, is_being_wiped, owners, verified};
 use crate::error::ReadError;
-use crate::limits::CHECK_PROGRESS_ENTRIES;
+use crate::limits::{CHECK_PROGRESS_ENTRIES, CHECK_SUSPECT_ENTRIES};
 use crate::snapshot::Snapshot;
 use crate::sums::table::bucket;
 use crate::sums::{Bucket, ItemKey, SumItem, Tallies};
@@ -17,9 +18,11 @@ use crate::tables::meta::has_sums;
 use crate::tables::runs::{RunEntry, Walk};
 use crate::tables::{Table, rows, seq_key};
 
+/// Picks the entries of one type from all of an event's entries.
+type Select<T> = fn((Vec<IndexKey>, TimelineEntry)) -> Vec<T>;
+
 impl Check<'_, '_> {
-    /// Compares the entries on disk with those that the log requires. Follows each of them if they
-    /// are not the same.
+    /// Compares the entries on disk with those that the log requires, and reports the differences.
     pub(super) fn runs(&mut self, expected: &Expected) -> Result<(), ReadError> {
         let Snapshot { inner, txn, .. } = self.snapshot;
         let index_rows = inner.tables.rows.map(|rows| rows.index);
@@ -29,7 +32,7 @@ impl Check<'_, '_> {
             if Family::of(&key).is_none() {
                 check.add(Problem::Malformed("index_runs"));
             } else if check.is_settled(key.seq(), Problem::DanglingEntry)? {
-                index.add(key.0.as_bytes());
+                index.add(key.seq(), key.0.as_bytes());
             }
             Ok(())
         })?;
@@ -37,7 +40,7 @@ impl Check<'_, '_> {
         self.report.timeline_entries =
             self.entries::<TimelineEntry>(timeline_rows, |check, entry| {
                 if check.is_settled(entry.seq(), Problem::DanglingInTimeline)? {
-                    timeline.add(&entry.0);
+                    timeline.add(entry.seq(), &entry.0);
                     let item = check.sum_item(&entry);
                     while sums.get(at + 1).is_some_and(|next| next.edge <= item.key) {
                         at += 1;
@@ -52,7 +55,7 @@ impl Check<'_, '_> {
                 self.add(Problem::WrongSums(wrong as u64));
             }
         }
-        if (index, timeline) == (expected.index, expected.timeline) || self.is_unreadable {
+        if (index == expected.index && timeline == expected.timeline) || self.is_unreadable {
             return Ok(());
         }
         // Look-ups do not read rows, so they cannot tell which entry is wrong.
@@ -61,37 +64,59 @@ impl Check<'_, '_> {
             self.add(Problem::Malformed(wrong.name));
             return Ok(());
         }
-        self.find_all()?;
-        self.find_dangling::<IndexKey>(Problem::DanglingEntry, |key, (keys, _)| {
-            keys.contains(key)
-        })?;
-        self.find_dangling::<TimelineEntry>(Problem::DanglingInTimeline, |entry, (_, own)| {
-            own == entry
-        })
+        let is_suspect = |seq| {
+            index.differs_at(&expected.index, seq) || timeline.differs_at(&expected.timeline, seq)
+        };
+        self.find_missing(is_suspect)?;
+        self.find_dangling(Problem::DanglingEntry, is_suspect, |(keys, _)| keys)?;
+        self.find_dangling(Problem::DanglingInTimeline, is_suspect, |(_, entry)| vec![entry])
     }
 
-    /// Names the entries of one type that belong to no event. `is_one_of` tells whether an entry is among
-    /// those that an event requires.
+    /// Reports the suspect entries of one type that belong to no event.
     fn find_dangling<T: RunEntry>(
         &mut self,
         problem: fn(Seq) -> Problem,
-        is_one_of: impl Fn(&T, &(Vec<IndexKey>, TimelineEntry)) -> bool,
+        is_suspect: impl Fn(Seq) -> bool,
+        select: Select<T>,
     ) -> Result<(), ReadError> {
+        let mut suspects = Vec::new();
         self.entries::<T>(None, |check, entry| {
             let seq = entry.seq();
-            if seq > check.meta.indexed_through || check.removed.contains(seq)? {
-                return Ok(());
+            if is_suspect(seq)
+                && seq <= check.meta.indexed_through
+                && !check.removed.contains(seq)?
+            {
+                suspects.push(entry);
             }
-            let belongs = match check.snapshot.get(seq) {
-                // It was reported already.
-                Err(ReadError::Damaged { .. }) => true,
-                event => event?.is_some_and(|it| is_one_of(&entry, &check.entries_of(seq, it))),
-            };
-            if !belongs {
-                check.add(problem(seq));
+            if suspects.len() == CHECK_SUSPECT_ENTRIES {
+                check.compare_with_events(std::mem::take(&mut suspects), problem, select)?;
             }
             Ok(())
         })?;
+        self.compare_with_events(suspects, problem, select)
+    }
+
+    /// Groups the entries by event, so that a long list's keys are computed once for all of them.
+    fn compare_with_events<T: RunEntry>(
+        &mut self,
+        mut entries: Vec<T>,
+        problem: fn(Seq) -> Problem,
+        select: Select<T>,
+    ) -> Result<(), ReadError> {
+        entries.sort_unstable_by_key(T::seq);
+        for group in entries.chunk_by(|a, b| a.seq() == b.seq()) {
+            let seq = group[0].seq();
+            let required = match self.snapshot.get(seq) {
+                // The check of the log has reported it.
+                Err(ReadError::Damaged { .. }) => continue,
+                event => event?.map(|it| select(self.entries_of(seq, it))).unwrap_or_default(),
+            };
+            for entry in group {
+                if required.binary_search(entry).is_err() {
+                    self.add(problem(seq));
+                }
+            }
+        }
         Ok(())
     }
 
