@@ -6,7 +6,7 @@
 //! A sum of another state was left behind by a version that did not know it, and is made again.
 
 use heed::{RoTxn, RwTxn};
-use zeolite_proto::{EventRef, Seq};
+use zeolite_proto::{EventRef, Kind, Seq, Timestamp};
 
 use super::Tables;
 use super::meta::{EXEMPT_BYTES, LAST_SEQ, STORED_BYTES};
@@ -16,15 +16,19 @@ use crate::Store;
 use crate::error::ReadError;
 use crate::limits::{
     INDEX_ENTRY_BYTES, INLINE_RECORD_BYTES_MAX, KEYS_PER_PLAIN_EVENT, LOG_NODE_BYTES, PAGE_BYTES,
-    TIMELINE_ENTRY_BYTES_STORED,
+    PREFETCHED_EVENTS_MAX, TIMELINE_ENTRY_BYTES_STORED,
 };
 use crate::options::Exempt;
+use crate::snapshot::Snapshot;
 
 /// A tombstone and its pin: two rows of 74 bytes, in pages that are about 70 % full.
 pub(crate) const DELETION_TARGET_BYTES: u64 = 210;
 
 /// Changes with the formula of [`event_bytes`], so that sums by another formula count as stale.
-const FORMULA_VERSION: u8 = 2;
+const FORMULA: &[u8] = &[2];
+
+/// The first formula had no version byte, and did not count tombstones.
+const FIRST_FORMULA: &[u8] = &[];
 
 /// About how many bytes an event takes in a store: its record, its index keys, its timeline entry and,
 /// for a deletion request, its tombstones. It assumes pages of 4 KiB in every file, so a size limit
@@ -52,7 +56,10 @@ pub(crate) struct StoredBytes {
 
 impl StoredBytes {
     pub(crate) fn of(event: EventRef<'_>, exempt: Option<&Exempt>) -> Self {
-        let bytes = event_bytes(event);
+        Self::charged_to(event, event_bytes(event), exempt)
+    }
+
+    fn charged_to(event: EventRef<'_>, bytes: u64, exempt: Option<&Exempt>) -> Self {
         let is_exempt = exempt.is_some_and(|exempt| (exempt.contains)(event));
         Self { all: bytes, exempt: if is_exempt { bytes } else { 0 } }
     }
@@ -97,17 +104,50 @@ impl StoredBytes {
         Ok(sums)
     }
 
+    /// Converts sums of the first formula, if `meta` has them, by reading only the deletion requests.
+    /// The snapshot must have no uncommitted changes.
+    pub(crate) fn converted(snapshot: &Snapshot<'_>) -> Result<Option<Self>, ReadError> {
+        let Snapshot { inner, txn, .. } = snapshot;
+        let exempt = inner.options.exempt.as_ref();
+        let Some(mut sums) = Self::kept_by(FIRST_FORMULA, &inner.tables, txn, exempt)? else {
+            return Ok(None);
+        };
+        let requests = inner.keys.kind(Kind::DELETION).into();
+        let (mut seqs, _) = snapshot.newest_seqs(requests, Timestamp(u64::MAX), usize::MAX)?;
+        seqs.sort_unstable();
+        for seqs in seqs.chunks(PREFETCHED_EVENTS_MAX) {
+            snapshot.prefetch_events(seqs.iter().copied());
+            for &seq in seqs {
+                if let Some(stored) = snapshot.with_vanished(seq)? {
+                    let bytes = target_count(stored.event) * DELETION_TARGET_BYTES;
+                    sums.add(Self::charged_to(stored.event, bytes, exempt));
+                }
+            }
+        }
+        Ok(Some(sums))
+    }
+
     /// `None` unless `meta` has both sums for this log and these rules.
     pub(crate) fn kept(
         tables: &Tables,
         txn: &RoTxn<'_>,
         exempt: Option<&Exempt>,
     ) -> Result<Option<Self>, ReadError> {
+        Self::kept_by(FORMULA, tables, txn, exempt)
+    }
+
+    fn kept_by(
+        formula: &[u8],
+        tables: &Tables,
+        txn: &RoTxn<'_>,
+        exempt: Option<&Exempt>,
+    ) -> Result<Option<Self>, ReadError> {
+        let kept_all = kept(tables, txn, STORED_BYTES, &[], formula)?;
         let kept_exempt = match exempt {
-            Some(exempt) => kept(tables, txn, EXEMPT_BYTES, &exempt.rules.to_be_bytes())?,
+            Some(exempt) => kept(tables, txn, EXEMPT_BYTES, &exempt.rules.to_be_bytes(), formula)?,
             None => Some(0),
         };
-        Ok(kept_sum(tables, txn)?.zip(kept_exempt).map(|(all, exempt)| Self { all, exempt }))
+        Ok(kept_all.zip(kept_exempt).map(|(all, exempt)| Self { all, exempt }))
     }
 
     /// Writes the sums of the log as the transaction has it.
@@ -118,10 +158,11 @@ impl StoredBytes {
         exempt: Option<&Exempt>,
     ) -> Result<(), ReadError> {
         let log = log_state(tables, txn)?;
-        let all = [&self.all.to_be_bytes()[..], &log].concat();
+        let all = [&self.all.to_be_bytes()[..], &log, FORMULA].concat();
         tables.meta.put(txn, STORED_BYTES.as_bytes(), &all)?;
         if let Some(Exempt { rules, .. }) = exempt {
-            let exempt = [&self.exempt.to_be_bytes()[..], &rules.to_be_bytes(), &log].concat();
+            let exempt =
+                [&self.exempt.to_be_bytes()[..], &rules.to_be_bytes(), &log, FORMULA].concat();
             tables.meta.put(txn, EXEMPT_BYTES.as_bytes(), &exempt)?;
         }
         Ok(())
@@ -130,15 +171,16 @@ impl StoredBytes {
 
 /// The sum of all events in `meta`, if it is that of this log.
 pub(crate) fn kept_sum(tables: &Tables, txn: &RoTxn<'_>) -> Result<Option<u64>, ReadError> {
-    kept(tables, txn, STORED_BYTES, &[])
+    kept(tables, txn, STORED_BYTES, &[], FORMULA)
 }
 
-/// sum, 8 bytes | rules | state of the log, 17 bytes.
+/// sum, 8 bytes | rules | state of the log, 16 bytes | formula.
 fn kept(
     tables: &Tables,
     txn: &RoTxn<'_>,
     name: &str,
     rules: &[u8],
+    formula: &[u8],
 ) -> Result<Option<u64>, ReadError> {
     // Formats without runs count an event in another way.
     if tables.rows.is_some() {
@@ -146,17 +188,16 @@ fn kept(
     }
     let row = tables.meta.get(txn, name.as_bytes())?;
     let Some((sum, source)) = row.and_then(<[u8]>::split_first_chunk) else { return Ok(None) };
-    let is_current = source == [rules, &log_state(tables, txn)?].concat();
+    let is_current = source == [rules, &log_state(tables, txn)?, formula].concat();
     Ok(is_current.then_some(u64::from_be_bytes(*sum)))
 }
 
-/// Differs between two states of the log: its length, 8 bytes | its last seq, 8 bytes |
-/// [`FORMULA_VERSION`].
-fn log_state(tables: &Tables, txn: &RoTxn<'_>) -> Result<[u8; 17], ReadError> {
-    let mut state = [FORMULA_VERSION; 17];
+/// Differs between two states of the log: its length, 8 bytes | its last seq, 8 bytes.
+fn log_state(tables: &Tables, txn: &RoTxn<'_>) -> Result<[u8; 16], ReadError> {
+    let mut state = [0; 16];
     state[..8].copy_from_slice(&tables.log.len(txn)?.to_be_bytes());
     let last_seq = tables.meta.get(txn, LAST_SEQ.as_bytes())?.filter(|seq| seq.len() == 8);
-    state[8..16].copy_from_slice(last_seq.ok_or_else(|| tables.meta.damaged())?);
+    state[8..].copy_from_slice(last_seq.ok_or_else(|| tables.meta.damaged())?);
     Ok(state)
 }
 
@@ -184,7 +225,9 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use zeolite_proto::{EventParser, Timestamp, Verified};
+    use std::sync::{Arc, Mutex};
+
+    use zeolite_proto::{EventParser, Verified};
     use zeolite_testkit::Factory;
 
     use super::*;
@@ -199,11 +242,49 @@ mod tests {
         committer.commit(vec![admitted.pending]).unwrap();
         drop((admitter, committer));
         for rules in [1, 2] {
-            let exempt = Some(Exempt { rules, contains: std::sync::Arc::new(|_| true) });
+            let exempt = Some(Exempt { rules, contains: Arc::new(|_| true) });
             let options = Options { exempt: exempt.clone(), ..Options::default() };
             let (store, ..) = open(dir.path(), options).unwrap();
             let txn = store.0.read_txn().unwrap();
             assert!(StoredBytes::kept(&store.0.tables, &txn, exempt.as_ref()).unwrap().is_some());
         }
+    }
+
+    #[test]
+    fn sums_of_the_first_formula_are_converted_by_reading_only_deletion_requests() {
+        let dir = tempfile::tempdir().unwrap();
+        let kinds_read = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&kinds_read);
+        let contains = Arc::new(move |event: EventRef<'_>| {
+            log.lock().unwrap().push(event.kind());
+            event.created_at() == Timestamp(0)
+        });
+        let exempt = Exempt { rules: 1, contains };
+        let options = || Options { exempt: Some(exempt.clone()), ..Options::default() };
+        let sums = |it: &Store| (it.stored_bytes().unwrap(), it.exempt_bytes(&exempt).unwrap());
+
+        let (store, mut admitter, mut committer) = open(dir.path(), options()).unwrap();
+        let mut factory = Factory::unsigned(1);
+        let events = [(1, 0), (5, 0), (5, 7), (5, 1 << 39), (7, 7)].map(|(kind, time)| {
+            let draft = factory.draft(0).kind(kind).at(time).tag(&["e", &"ab".repeat(32)]);
+            Verified::trusted(EventParser::new().parse(&draft.json()).unwrap())
+        });
+        let admitted = admitter.admit(events.into(), Timestamp(0)).unwrap();
+        committer.commit(vec![admitted.pending]).unwrap();
+        let expected = sums(&store);
+        let (meta, mut txn) = (store.0.tables.meta, store.0.env.write_txn().unwrap());
+        for (name, sum, targets) in [(STORED_BYTES, expected.0, 3), (EXEMPT_BYTES, expected.1, 1)] {
+            let mut row = meta.get(&txn, name.as_bytes()).unwrap().unwrap().to_vec();
+            row[..8].copy_from_slice(&(sum - targets * 210).to_be_bytes());
+            row.pop();
+            meta.put(&mut txn, name.as_bytes(), &row).unwrap();
+        }
+        txn.commit().unwrap();
+        drop((store, admitter, committer));
+        kinds_read.lock().unwrap().clear();
+
+        let (store, ..) = open(dir.path(), options()).unwrap();
+        assert_eq!(sums(&store), expected);
+        assert_eq!(*kinds_read.lock().unwrap(), [Kind::DELETION; 3]);
     }
 }

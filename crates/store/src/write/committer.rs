@@ -74,10 +74,15 @@ impl Committer {
         meta: &Meta,
     ) -> Result<Self, OpenError> {
         let inner = Arc::clone(&store.0);
+        let converted = store.snapshot().and_then(|snapshot| StoredBytes::converted(&snapshot));
         let txn = inner.read_txn()?;
         let free_space = FreeSpace::measure(&inner, &txn, &inner.head.load(), 0)?;
         let exempt = inner.options.exempt.as_ref();
-        let stored_bytes = StoredBytes::load(&inner.tables, &txn, exempt)?;
+        let stored_bytes = match converted {
+            Ok(Some(sums)) => sums,
+            // A full recount needs no index, and tolerates corrupt records.
+            Ok(None) | Err(_) => StoredBytes::load(&inner.tables, &txn, exempt)?,
+        };
         let archived_events = inner.tables.archive.len(&txn)?;
         let runs = DiskRuns::read(&inner.tables, &txn)?;
         // The count of the runs misses events that were removed during a merge, or after a crash in a drain.
