@@ -8,28 +8,24 @@
 //!
 //! The timed client of the `growth` scenario runs throughout, and the run fails if any of its notes
 //! is missing at the end. A restart is timed from the signal to the next successful handshake.
-#![allow(clippy::print_stdout, reason = "the program's own output")]
 
 mod fixed_disk;
 
-use std::fs;
 use std::path::PathBuf;
-use std::process::{ExitCode, Stdio};
+use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use anyhow::{Context, ensure};
 use clap::{Args, value_parser};
 use zeolite_loadgen::Target;
 use zeolite_loadgen::aging::{BLOCK_EVENTS, ClientTimes, Source, run_client};
-use zeolite_loadgen::report::Report;
 use zeolite_loadgen::world::served;
 
-use crate::collect_clients::metric;
+use crate::bench::Bench;
+use crate::client::{SILENCE, percentile_ms};
 use crate::instance::Instance;
-use crate::process::{Launcher, Process};
-use crate::rig::Rig;
 
 const ABOUT: &str = "\
 Of the events, 85 % are network-v2 and 10 % are notes that expire after a minute; a mirror brings both, and trusts their
@@ -48,8 +44,6 @@ Exit codes: 0 measured, 1 failed or an acknowledged note is lost, 2 wrong usage"
 
 const PARTS: usize = 10;
 
-/// The time for which the relay or its mirror may stand still.
-const SILENCE: Duration = Duration::from_secs(300);
 const SAMPLE_PERIOD: Duration = Duration::from_millis(250);
 
 const CONFIG: &str = r#"
@@ -79,32 +73,31 @@ pub struct AgingArgs {
     disk: Option<PathBuf>,
 }
 
-struct Relays<'a> {
-    aging: Instance<'a>,
-    upstream: Instance<'a>,
-    launcher: &'a Launcher,
+struct Relays {
+    aging: Instance<'static>,
+    upstream: Instance<'static>,
 }
 
 pub fn run(args: &AgingArgs) -> anyhow::Result<ExitCode> {
-    let rig = Rig::new(&Launcher::new()?, &[], Some(&args.work))?;
-    let mut relays = Relays::new(&rig, args.memory_mb)?;
+    let bench = Bench::plain(&args.work)?;
+    let relays = Relays::new(&bench, args.memory_mb)?;
     let _upstream = relays.upstream.start()?;
     if let Some(disk) = &args.disk {
-        return fixed_disk::run(&rig, &mut relays, disk);
+        return fixed_disk::run(&bench, &relays, disk);
     }
     let mut relay = relays.aging.start()?;
     let blocks = args.events as usize / PARTS / BLOCK_EVENTS;
     let mut source = Source::new(blocks * PARTS);
     let mut notes = Vec::new();
     let mut limit_bytes = 0;
-    println!("{}\n\n{HEADS}", rig.circumstances()?);
+    println!("{}\n\n{HEADS}", bench.circumstances()?);
     for part in 1..=PARTS {
         let (cells, times) =
             relays.measure_part(&mut source, blocks).with_context(|| relay.last_words())?;
         notes.extend(times.notes);
         if part == 1 {
-            limit_bytes = relays.counted_bytes()? * PARTS as u64 / 2;
-            relays.set_limit(limit_bytes)?;
+            limit_bytes = relays.aging.counted_bytes()? as i64 * PARTS as i64 / 2;
+            relays.aging.set("store.events_bytes_max", limit_bytes)?;
         }
         let mut restart_s = String::new();
         if part == 1 || part == PARTS {
@@ -126,29 +119,28 @@ pub fn run(args: &AgingArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-impl<'a> Relays<'a> {
-    fn new(rig: &'a Rig, memory_mb: u64) -> anyhow::Result<Self> {
-        let mut upstream = rig.instance(&rig.zeolite)?;
+impl Relays {
+    fn new(bench: &Bench<'_>, memory_mb: u64) -> anyhow::Result<Self> {
+        let upstream = bench.zeolite()?;
         let config = format!("{CONFIG}search.enabled = false\nstore.durability = 'fast'");
-        upstream.configure(upstream.address().port(), &config)?;
-        let mut aging = rig.instance(&rig.zeolite)?;
+        upstream.configure(&config)?;
+        let mut aging = bench.zeolite()?;
         if memory_mb > 0 {
             aging
                 .limit_memory(memory_mb * 1_000_000)
                 .context("run it as root, or with --memory-mb 0")?;
         }
-        let mut relays = Self { aging, upstream, launcher: &rig.launcher };
+        let relays = Self { aging, upstream };
+        relays.configure(CONFIG)?;
         // With any limit, the store counts what is exempt from it.
-        relays.set_limit(500 << 30)?;
+        relays.aging.set("store.events_bytes_max", 500_i64 << 30)?;
         Ok(relays)
     }
 
-    fn set_limit(&mut self, bytes: u64) -> anyhow::Result<()> {
+    /// Gives the aging relay this configuration, and its mirror.
+    fn configure(&self, config: &str) -> anyhow::Result<()> {
         let url = self.upstream.url();
-        let config = format!(
-            "{CONFIG}store.events_bytes_max = {bytes}\n[[mirror]]\nurl = '{url}'\ntrust = true"
-        );
-        self.aging.configure(self.aging.address().port(), &config)
+        self.aging.configure(&format!("{config}\n[[mirror]]\nurl = '{url}'\ntrust = true"))
     }
 
     /// Returns the cells of a line of the table, from the seconds to the p99 of queries.
@@ -160,7 +152,7 @@ impl<'a> Relays<'a> {
         let start = Instant::now();
         let target = Target::new(&self.aging.url(), None, SILENCE)?;
         let has_client_failed = AtomicBool::new(false);
-        let (private_bytes, mut times) = thread::scope(|scope| {
+        let (private_bytes, times) = thread::scope(|scope| {
             let feeder = scope.spawn(|| self.feed(source, blocks, &has_client_failed));
             let measured = thread::scope(|scope| {
                 let sampler = scope.spawn(|| self.peak_private_bytes(|| feeder.is_finished()));
@@ -171,14 +163,17 @@ impl<'a> Relays<'a> {
             feeder.join().expect("the feeder panicked").and(measured)
         })?;
         let seconds = start.elapsed().as_secs();
-        let (stored_bytes, exempt_bytes) = self.stored_and_exempt_bytes()?;
+        // The metric of exempt bytes is only as new as the last pass of retention.
+        let stats = self.aging.stats()?;
+        let stored_bytes = stats.get("stored.bytes")? as u64;
+        let exempt_bytes = stats.get("exempt.bytes")? as u64;
         let file_bytes = fs::metadata(self.aging.store().join("data.mdb"))?.len();
         // The search index removes files all the time.
         let directory_bytes = self.aging.store_bytes().or_else(|_| self.aging.store_bytes())?;
         let sizes = [stored_bytes, exempt_bytes, file_bytes, directory_bytes, private_bytes];
         let sizes = sizes.map(|bytes| (bytes / 1_000_000).to_string()).join(" | ");
-        let ok_ms = percentile_ms(&mut times.ok, 99);
-        let query_ms = percentile_ms(&mut times.queries, 99);
+        let ok_ms = percentile_ms(&times.ok, 99);
+        let query_ms = percentile_ms(&times.queries, 99);
         Ok((format!("{seconds} | {sizes} | {ok_ms:.1} | {query_ms:.1}"), times))
     }
 
@@ -191,21 +186,20 @@ impl<'a> Relays<'a> {
         is_aborted: &AtomicBool,
     ) -> anyhow::Result<()> {
         let (input, pipe) = std::io::pipe()?;
-        let mut import = command(&self.upstream, "import --no-verify -", input, Stdio::null())?;
+        let import = self.upstream.command("import --no-verify -", input)?;
         let last = [source.send(blocks, pipe, self.aging.address())?];
-        import.finish(Instant::now(), SILENCE, || {})?;
+        import.complete()?;
         let mut sent_bytes = 0.0;
         let mut moved = Instant::now();
         while !is_aborted.load(Ordering::Relaxed) && served(self.aging.address(), &last)?.is_empty()
         {
-            let sent =
-                metric(&self.upstream.get("/metrics", "text/plain")?, "zeolite_sent_bytes_total")?;
+            let sent = self.upstream.metrics()?.get("zeolite_sent_bytes_total")?;
             if sent > sent_bytes + 1e4 {
                 sent_bytes = sent;
                 moved = Instant::now();
             }
             ensure!(moved.elapsed() < SILENCE, "the mirror stands still");
-            ensure!(!self.launcher.is_interrupted(), "interrupted");
+            ensure!(!self.aging.is_interrupted(), "interrupted");
             thread::sleep(SAMPLE_PERIOD);
         }
         Ok(())
@@ -214,67 +208,11 @@ impl<'a> Relays<'a> {
     fn peak_private_bytes(&self, is_done: impl Fn() -> bool) -> anyhow::Result<u64> {
         let mut peak = 0;
         loop {
-            let metrics = self.aging.get("/metrics", "text/plain")?;
-            peak = peak.max(metric(&metrics, "zeolite_memory_private_bytes")? as u64);
+            peak = peak.max(self.aging.metrics()?.get("zeolite_memory_private_bytes")? as u64);
             if is_done() {
                 return Ok(peak);
             }
             thread::sleep(SAMPLE_PERIOD);
         }
     }
-
-    fn counted_bytes(&self) -> anyhow::Result<u64> {
-        self.stored_and_exempt_bytes().map(|(stored, exempt)| stored.saturating_sub(exempt))
-    }
-
-    /// The metric of exempt bytes is only as new as the last pass of retention.
-    fn stored_and_exempt_bytes(&self) -> anyhow::Result<(u64, u64)> {
-        let stats = stats(&self.aging)?;
-        Ok((metric(&stats, "stored.bytes")? as u64, metric(&stats, "exempt.bytes")? as u64))
-    }
-}
-
-/// The output of `zeolite-relay stats`.
-pub(crate) fn stats(instance: &Instance<'_>) -> anyhow::Result<String> {
-    let path = instance.dir().join("stats.txt");
-    let mut stats = command(instance, "stats", Stdio::null(), fs::File::create(&path)?)?;
-    stats.finish(Instant::now(), SILENCE, || {})?;
-    Ok(fs::read_to_string(path)?)
-}
-
-/// Starts a subcommand of `zeolite-relay`.
-pub(crate) fn command(
-    instance: &Instance<'_>,
-    line: &str,
-    stdin: impl Into<Stdio>,
-    stdout: impl Into<Stdio>,
-) -> anyhow::Result<Process> {
-    let mut words = instance.installed.engine.command.clone();
-    words.extend(line.split(' ').map(str::to_owned));
-    instance.spawn("command", &words, &[], stdin, stdout)
-}
-
-/// Runs the timed client against a running relay, and adds its latencies to a row.
-pub(crate) fn time_client(
-    instance: &Instance<'_>,
-    time: Duration,
-    row: &mut Report,
-) -> anyhow::Result<()> {
-    let target = Target::new(&instance.url(), None, SILENCE)?;
-    let start = Instant::now();
-    let mut times = run_client(&target, || start.elapsed() >= time)?;
-    let figures = [
-        ("queries", times.queries.len() as f64),
-        ("query_p50_ms", percentile_ms(&mut times.queries, 50)),
-        ("query_p99_ms", percentile_ms(&mut times.queries, 99)),
-        ("ok_p50_ms", percentile_ms(&mut times.ok, 50)),
-        ("ok_p99_ms", percentile_ms(&mut times.ok, 99)),
-    ];
-    row.figures.extend(figures.map(|(name, value)| (name.to_owned(), value)));
-    Ok(())
-}
-
-fn percentile_ms(times: &mut [Duration], percent: usize) -> f64 {
-    times.sort_unstable();
-    times[times.len() * percent / 100].as_secs_f64() * 1e3
 }

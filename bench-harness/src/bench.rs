@@ -1,53 +1,30 @@
 //! Prepares measurements: corpora, stores that hold them, and a working directory.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::{HashMap, HashSet};
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, BufWriter, Write};
-use std::ops::Range;
+use std::collections::HashMap;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Once;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use serde::Deserialize;
 use tempfile::TempDir;
 use zeolite_loadgen::corpus::{Manifest, Shape};
-use zeolite_loadgen::report::Report;
 
-use crate::cli::CommonArgs;
-use crate::engine::Installed;
-use crate::instance::Instance;
+use crate::args::{CommonArgs, defaults};
+use crate::corpus::apply_deletions;
+pub use crate::corpus::{Corpus, Ids, Part, WHOLE, export_ids, read_ids};
+use crate::engine::{self, Installed};
+use crate::instance::{Instance, files_in};
 use crate::kept::KeptStore;
 use crate::locked::MemoryLock;
 use crate::process::Launcher;
-use crate::results::{CorpusId, number};
+use crate::results::{Machine, date_and_time, number};
 use crate::scenario::{Cache, Scenario};
-use crate::{dump, generator, strfry};
-
-/// The slowest engine known takes ten minutes for a million events.
-pub(crate) const FILL_MAX: Duration = Duration::from_secs(3600);
-
-/// A commit to a large store can hold up all answers for many seconds.
-const FILL_SILENCE_S: &str = "120";
-
-/// The events of a store, by the first 128 bits of their ids.
-pub type Ids = HashSet<u128>;
-
-/// The events of a corpus that a store holds, in per cent of its length.
-pub type Part = Range<u64>;
-pub const WHOLE: Part = 0..100;
-
-#[derive(Clone, Debug)]
-pub struct Corpus {
-    pub path: PathBuf,
-    pub id: CorpusId,
-    /// Whether stores are filled by publishing it.
-    pub over_sockets: bool,
-}
+use crate::{dump, generator, idle};
 
 /// One line at the bottom of a terminal, until it is dropped.
 pub fn progress_bar(measurements: usize) -> anyhow::Result<ProgressBar> {
@@ -61,40 +38,45 @@ pub fn progress_bar(measurements: usize) -> anyhow::Result<ProgressBar> {
 #[derive(Debug)]
 pub struct Bench<'a> {
     pub launcher: Launcher,
-    args: &'a CommonArgs,
+    args: CommonArgs,
     /// Events of every corpus, instead of what the scenarios say.
     events: Option<u64>,
     short: bool,
     pub progress: ProgressBar,
-    work: TempDir,
-    filled: HashMap<StoreKey, Rc<Filled<'a>>>,
-}
-
-#[derive(Debug, PartialEq, Eq, Hash)]
-struct StoreKey {
-    engine: String,
-    corpus: PathBuf,
-    part: Part,
-    over_sockets: bool,
+    pub(crate) work: TempDir,
+    /// By relay, corpus file, part, and whether it was published.
+    filled: HashMap<(&'a str, PathBuf, Part, bool), Rc<Filled<'a>>>,
 }
 
 impl<'a> Bench<'a> {
     /// Works in a directory inside of `out`, and removes it when dropped.
     pub fn new(
         launcher: Launcher,
-        args: &'a CommonArgs,
+        args: &CommonArgs,
         events: Option<u64>,
         short: bool,
         progress: ProgressBar,
         out: &Path,
     ) -> anyhow::Result<Self> {
+        fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
         // Relays are started in other directories.
         let work = tempfile::Builder::new().prefix("work-").tempdir_in(out.canonicalize()?)?;
+        let args = args.clone();
         Ok(Self { launcher, args, events, short, progress, work, filled: HashMap::new() })
     }
 
+    /// For a measurement without a scenario, which uses neither the shared flags nor a progress bar.
+    pub(crate) fn plain(out: &Path) -> anyhow::Result<Self> {
+        Self::new(Launcher::new()?, &defaults(), None, false, ProgressBar::hidden(), out)
+    }
+
+    /// When, where and from which sources the run was made.
+    pub(crate) fn circumstances(&self) -> anyhow::Result<String> {
+        let build = if cfg!(debug_assertions) { " This is a debug build." } else { "" };
+        Ok(Machine::describe(self.work.path())?.measured_on(&date_and_time()) + build)
+    }
+
     /// Where there is no terminal, such as in a log, each text is a line.
-    #[allow(clippy::print_stderr, reason = "progress is for the user")]
     pub fn say(&self, text: String) {
         if self.progress.is_hidden() {
             eprintln!("{text}");
@@ -108,11 +90,17 @@ impl<'a> Bench<'a> {
         let Some(choice) = &scenario.corpus else { return Ok(None) };
         let short = choice.events_short.filter(|_| self.short);
         let events = self.events.or(short).unwrap_or(choice.events);
-        let CommonArgs { corpora, corpus: shape, .. } = self.args;
-        let dump = self.args.dump().filter(|_| choice.shape.is_none());
-        let shape = choice.shape.as_ref().unwrap_or(shape);
+        let corpus = self.generate(choice.shape.as_deref(), events)?;
+        Ok(Some(Corpus { over_sockets: choice.over_sockets, ..corpus }))
+    }
+
+    /// A corpus of this shape, or else the one that `--corpus` names.
+    pub(crate) fn generate(&self, shape: Option<&str>, events: u64) -> anyhow::Result<Corpus> {
+        let corpora = &self.args.corpora;
+        let dump = self.args.dump().filter(|_| shape.is_none());
+        let shape = shape.unwrap_or(&self.args.corpus);
         // An alias and its versioned name share one file.
-        let shape = &Shape::from_str(shape, false).map_or_else(|_| shape.clone(), Shape::name);
+        let shape = &Shape::from_str(shape, false).map_or_else(|_| shape.to_owned(), Shape::name);
         let name = dump.map_or_else(|| Ok(format!("{shape}-{events}")), dump::corpus_name)?;
         fs::create_dir_all(corpora).context("cannot create the folder of corpora")?;
         let dir = corpora.canonicalize()?;
@@ -133,7 +121,7 @@ impl<'a> Bench<'a> {
             fs::rename(&part, &path)?;
             fs::rename(Manifest::path_of(&part), Manifest::path_of(&path))?;
         }
-        Corpus::open(path, choice.over_sockets).map(Some)
+        Corpus::open(path)
     }
 
     /// The shape and size of a corpus that a scenario generates while it runs.
@@ -154,6 +142,16 @@ impl<'a> Bench<'a> {
         Instance::create(launcher, installed, self.work.path())
     }
 
+    /// An instance with an empty store.
+    pub(crate) fn empty<'i>(&self, installed: &'i Installed) -> anyhow::Result<Instance<'i>> {
+        Instance::create(&self.launcher, installed, self.work.path())
+    }
+
+    /// An empty instance of the built-in zeolite.
+    pub(crate) fn zeolite(&self) -> anyhow::Result<Instance<'static>> {
+        self.empty(engine::zeolite()?)
+    }
+
     /// An instance whose store holds a part of a corpus.
     pub fn filled_instance(
         &mut self,
@@ -172,7 +170,7 @@ impl<'a> Bench<'a> {
         cache: Cache,
     ) -> anyhow::Result<Instance<'a>> {
         let filled = self.filled(installed, corpus, WHOLE)?;
-        let instance = self.instance(&self.launcher, installed)?;
+        let instance = self.empty(installed)?;
         instance.link_store(&filled.instance.store())?;
         let was_cached = filled.is_cached.replace(cache == Cache::Full);
         match cache {
@@ -190,35 +188,17 @@ impl<'a> Bench<'a> {
         corpus: &Corpus,
         part: Part,
     ) -> anyhow::Result<Rc<Filled<'a>>> {
-        let key = StoreKey {
-            engine: installed.name().to_owned(),
-            corpus: corpus.path.clone(),
-            part: part.clone(),
-            over_sockets: corpus.over_sockets,
-        };
+        let key = (installed.name(), corpus.path.clone(), part.clone(), corpus.over_sockets);
         if let Some(filled) = self.filled.get(&key) {
             return Ok(Rc::clone(filled));
         }
         let is_empty = part.is_empty();
-        let instance = match &self.args.stores {
-            Some(stores) if !is_empty => {
-                let suffix = if part == WHOLE {
-                    String::new()
-                } else {
-                    format!("-{}-to-{}", part.start, part.end)
-                };
-                let kept = KeptStore::new(stores, installed, corpus, &suffix)?;
-                self.kept_instance(&kept, installed, |instance| {
-                    self.import(instance, corpus, &part)
-                })?
-            }
-            _ => {
-                let instance = self.fill(installed, corpus, &part)?;
-                if !is_empty {
-                    instance.settle()?;
-                }
-                instance
-            }
+        let suffix =
+            if part == WHOLE { String::new() } else { format!("-{}-to-{}", part.start, part.end) };
+        let instance = if is_empty {
+            self.empty(installed)?
+        } else {
+            self.filled_by(installed, corpus, &suffix, |store| self.import(store, corpus, &part))?
         };
         let filled = Rc::new(Filled {
             instance,
@@ -230,8 +210,8 @@ impl<'a> Bench<'a> {
         Ok(filled)
     }
 
-    /// An instance on a copy of a store that `fill` populates once, and that `suffix` names.
-    pub(crate) fn custom_instance(
+    /// The store that `suffix` names, which `fill` populates unless that has been done before.
+    pub(crate) fn filled_by(
         &self,
         installed: &'a Installed,
         corpus: &Corpus,
@@ -240,24 +220,9 @@ impl<'a> Bench<'a> {
     ) -> anyhow::Result<Instance<'a>> {
         let stores = self.args.stores.as_deref().unwrap_or(self.work.path());
         let kept = KeptStore::new(stores, installed, corpus, suffix)?;
-        self.kept_instance(&kept, installed, fill)?.copy(&self.launcher, self.work.path())
-    }
-
-    /// An instance on the store of an earlier run, which is filled again if it is out of date.
-    fn kept_instance(
-        &self,
-        kept: &KeptStore,
-        installed: &'a Installed,
-        fill: impl FnOnce(&Instance<'a>) -> anyhow::Result<()>,
-    ) -> anyhow::Result<Instance<'a>> {
-        let instance = self.instance(&self.launcher, installed)?;
+        let instance = self.empty(installed)?;
         instance.link_store(&kept.store())?;
-        if !kept.is_current() {
-            kept.clear()?;
-            fill(&instance)?;
-            instance.settle()?;
-            kept.mark_current()?;
-        }
+        kept.fill_once(|| fill(&instance).and_then(|()| idle::settle(&instance)))?;
         Ok(instance)
     }
 
@@ -268,7 +233,7 @@ impl<'a> Bench<'a> {
         corpus: &Corpus,
         part: &Part,
     ) -> anyhow::Result<Instance<'a>> {
-        let instance = self.instance(&self.launcher, installed)?;
+        let instance = self.empty(installed)?;
         if !part.is_empty() {
             self.import(&instance, corpus, part)?;
         }
@@ -285,50 +250,33 @@ impl<'a> Bench<'a> {
         if corpus.over_sockets {
             ensure!(*part == WHOLE, "only a whole corpus can be published");
             self.say(format!("publishing {events} events to {}", instance.installed.name()));
-            let rows = self.publish(instance, &corpus.path, "64x50")?;
+            let ingest = ["ingest", "--once", "--shape", "64x50"];
+            let rows = generator::drive(&self.launcher, instance, &corpus.path, &ingest)?;
             // A store that lacks events must not be kept.
-            if let Some(check) = rows.iter().flat_map(|row| &row.checks).find(|one| !one.passed) {
-                bail!("cannot fill the store over sockets: {} is {}", check.name, check.found);
-            }
-            return strfry::apply_deletions(instance, corpus, part);
+            generator::check_rows(&rows).context("cannot fill the store over sockets")?;
+            return apply_deletions(instance, corpus, part);
         }
         self.say(format!("importing {events} events into {}", instance.installed.name()));
         if instance.installed.engine.import.is_empty() {
-            // Refused events are found by the scenario.
-            return self.publish(instance, &corpus.path, "4x50").map(drop);
+            let ingest = ["ingest", "--once", "--shape", "4x50"];
+            let mut rows = generator::drive(&self.launcher, instance, &corpus.path, &ingest)?;
+            // Rejected events are found by the scenario.
+            rows.retain(|row| row.error.is_some());
+            return generator::check_rows(&rows).context("cannot fill the store over sockets");
         }
         let file = instance.dir().join("part.ndjson");
         corpus.write_part(part, &file)?;
-        instance.import(&file)?.finish(Instant::now(), FILL_MAX, || {})?;
+        instance.import(&file)?.complete()?;
         fs::remove_file(file)?;
-        strfry::apply_deletions(instance, corpus, part)
+        apply_deletions(instance, corpus, part)
     }
 
-    /// Fills a store over sockets, and gives the rows of the load generator.
-    fn publish(
-        &self,
-        instance: &Instance<'_>,
-        file: &Path,
-        shape: &str,
-    ) -> anyhow::Result<Vec<Report>> {
-        let relay = instance.start()?;
-        let (url, file) = (instance.url(), file.to_string_lossy());
-        let mut args = vec!["run", "ingest", "--once", "--silence-s", FILL_SILENCE_S];
-        args.extend(["--url", &url, "--corpus", &file, "--shape", shape]);
-        let rows = generator::run(&self.launcher, &args, instance.dir());
-        relay.stop();
-        let rows = rows?;
-        if let Some(error) = rows.iter().find_map(|row| row.error.as_ref()) {
-            bail!("cannot fill the store over sockets: {error}");
-        }
-        Ok(rows)
-    }
-
-    /// Locks a store in memory, or tells the user once why it cannot.
-    #[allow(clippy::print_stderr, reason = "the warning is for the user")]
+    /// Locks a store and its program in memory, or tells the user once why it cannot.
     pub(crate) fn lock_store(&self, instance: &Instance<'_>) -> anyhow::Result<MemoryLock> {
         static WARNED: Once = Once::new();
-        let lock = instance.lock_store()?;
+        let mut files = files_in(&instance.store())?;
+        files.push(instance.installed.program.clone());
+        let lock = MemoryLock::new(&files)?;
         if let Some(warning) = lock.warning() {
             WARNED.call_once(|| self.progress.suspend(|| eprintln!("warning: {warning}")));
         }
@@ -366,72 +314,5 @@ impl Filled<'_> {
         // Not every engine exports a store that was never opened.
         let ids = if self.is_empty { Ids::new() } else { export_ids(&self.instance)? };
         Ok(Rc::clone(self.ids.get_or_init(|| Rc::new(ids))))
-    }
-}
-
-/// The ids of a store's events, by the engine's export. No relay may run on it.
-pub fn export_ids(instance: &Instance<'_>) -> anyhow::Result<Ids> {
-    let file = instance.dir().join("export.ndjson");
-    instance.export(&file)?.finish(Instant::now(), FILL_MAX, || {})?;
-    let ids = read_ids(&file)?;
-    fs::remove_file(&file)?;
-    Ok(ids)
-}
-
-/// What the harness reads of an event.
-#[derive(Deserialize)]
-struct Event<'a> {
-    id: &'a str,
-    kind: u16,
-}
-
-pub(crate) fn short_id(hex: &str) -> anyhow::Result<u128> {
-    Ok(u128::from_str_radix(hex.get(..32).context("a short id")?, 16)?)
-}
-
-pub fn read_ids(file: &Path) -> anyhow::Result<Ids> {
-    let id = |line: std::io::Result<String>| -> anyhow::Result<u128> {
-        let line = line?;
-        let event: Event<'_> = serde_json::from_str(&line)?;
-        short_id(event.id)
-    };
-    let lines = BufReader::with_capacity(1 << 20, File::open(file)?).lines();
-    lines.map(id).collect::<anyhow::Result<Ids>>().context("the export is not one event a line")
-}
-
-impl Corpus {
-    fn open(path: PathBuf, over_sockets: bool) -> anyhow::Result<Self> {
-        let manifest = Manifest::beside(&path)?;
-        let id = CorpusId {
-            shape: manifest.generator,
-            events: manifest.events,
-            effective: manifest.effective.events,
-            fingerprint: manifest.fingerprint,
-        };
-        Ok(Self { path, id, over_sockets })
-    }
-
-    pub(crate) fn lines(&self, part: &Part) -> anyhow::Result<Range<usize>> {
-        let at = |percent: u64| usize::try_from(self.id.events * percent / 100);
-        Ok(at(part.start)?..at(part.end)?)
-    }
-
-    /// Leaves out ephemeral and expired events: some relays import them, and remove them while they are
-    /// measured.
-    fn write_part(&self, part: &Part, to: &Path) -> anyhow::Result<()> {
-        let part = self.lines(part)?;
-        let lines = BufReader::with_capacity(1 << 20, File::open(&self.path)?).lines();
-        let mut output = BufWriter::with_capacity(1 << 20, File::create(to)?);
-        for line in lines.take(part.end).skip(part.start) {
-            let line = line?;
-            let kind = serde_json::from_str::<Event<'_>>(&line)?.kind;
-            // All that have not expired do so after the year 2100.
-            let expires = line.split_once(r#""expiration",""#).map(|(_, time)| time);
-            if !(20_000..30_000).contains(&kind) && expires.is_none_or(|time| time.starts_with('4'))
-            {
-                writeln!(output, "{line}")?;
-            }
-        }
-        Ok(output.flush()?)
     }
 }

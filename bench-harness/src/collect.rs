@@ -6,27 +6,29 @@
 //!       |                   +--> network, behind a meter <-- collector --> rows --> table
 //!       +-> simulated relays -------^                          ^-- kills, verdicts
 //! ```
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
 mod collector;
 mod kills;
 mod network;
 mod race;
 mod relays;
-mod simulation;
+pub(crate) mod simulation;
 mod verdicts;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+use clap::Args;
 
 use self::collector::Collector;
 use self::relays::{Relays, SITES};
-use crate::cli::{CollectArgs, SimulateCollectArgs};
-use crate::process::Launcher;
-use crate::results::number;
-use crate::rig::{Rig, finish};
+use self::simulation::SimulateCollectArgs;
+use crate::args::parse_events;
+use crate::bench::Bench;
+use crate::results::{Skipped, folder_or_default};
 pub use crate::table;
-use crate::table::Table;
+use crate::table::{Table, count};
+use crate::{engine, standalone};
 
 /// The names of the commands, of their files in a results folder, and of their places on the page.
 pub const REAL: &str = "collect";
@@ -38,58 +40,78 @@ const EVENTS_PER_AUTHOR: usize = 20;
 /// A long contact list, but not a rare one.
 const FOLLOWS_MAX: usize = 1_000;
 
+const COLLECT_ENGINES: [&str; 3] = ["zeolite", "strfry", "nostr-rs-relay"];
+
+const COLLECT_EXAMPLES: &str = "\
+Examples:
+  STRFRY_BIN=/path/to/strfry zeolite-bench collect     about 4 minutes on two cores
+  zeolite-bench collect 20000 --engine zeolite         a small world without other makes
+  zeolite-bench collect --kills 200                    about a minute more
+
+zeolite stands in for a make that is not installed. Everything listens on 127.0.0.1.
+The exit code is 1 if the collector's results are wrong. A missed target of time or bytes only says MISSED.";
+
+#[derive(Args, Debug)]
+#[command(after_help = COLLECT_EXAMPLES)]
+pub struct CollectArgs {
+    /// Events of the corpus
+    #[arg(value_name = "N", default_value_t = 200_000, value_parser = parse_events)]
+    pub events: u64,
+    /// How often the collector is killed, in a small world
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    pub kills: u32,
+    /// Makes of relays that take part; absent ones are skipped
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = COLLECT_ENGINES, default_values = COLLECT_ENGINES)]
+    pub engine: Vec<String>,
+    /// Folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
 pub fn run(args: &CollectArgs) -> anyhow::Result<ExitCode> {
-    let launcher = Launcher::new()?;
-    finish(&launcher, measure(&launcher, args))
+    let out = folder_or_default(args.out.as_deref());
+    standalone::run(REAL, &out, |bench| measure(bench, args, &out))
 }
 
 pub fn run_simulated(args: &SimulateCollectArgs) -> anyhow::Result<ExitCode> {
-    let launcher = Launcher::new()?;
-    finish(&launcher, measure_simulated(&launcher, args))
+    let out = folder_or_default(args.out.as_deref());
+    standalone::run(SIMULATED, &out, |bench| simulation::run(bench, args))
 }
 
-/// Gives the table, and the path of its report.
-pub(crate) fn measure(launcher: &Launcher, args: &CollectArgs) -> anyhow::Result<(Table, PathBuf)> {
-    let rig = Rig::new(launcher, &args.engine, args.out.as_deref())?;
+fn measure(bench: &Bench<'_>, args: &CollectArgs, out: &Path) -> anyhow::Result<Table> {
+    let (engines, absent) = engine::select(engine::load(&[])?, &args.engine)?;
+    for Skipped { name, reason } in absent {
+        eprintln!("Without {name}: {reason}");
+    }
     let events = usize::try_from(args.events)?;
     let follows = FOLLOWS_MAX.min(events / EVENTS_PER_AUTHOR / 2);
-    let (mut relays, world) = Relays::load(&rig, SITES, events, follows)?;
-    let about = format!(
-        "{} relays ({}) hold {} events. One person follows {} authors.",
+    let (mut relays, world) = Relays::load(bench, &engines, SITES, events, follows)?;
+    let mut table = Table::new(format!("just bench-collect {events} --kills {}", args.kills));
+    table.about = format!(
+        "{} relays ({}) hold {} events. One person follows {} authors. {}",
         SITES.len(),
         relays.makes(),
-        number(events as f64, 0),
-        number(follows as f64, 0),
+        count(events),
+        count(follows),
+        bench.circumstances()?
     );
-    let mut table = Table::new(format!("just bench-collect {events} --kills {}", args.kills));
-    table.about = format!("{about} {}", rig.circumstances()?);
 
-    let times = race::run(&rig, &mut relays, &world)?;
+    let times = race::run(bench, &engines, &mut relays, &world)?;
     let mut network = relays.behind_meter(world)?;
-    let collector = Collector::new(&rig, &network.world)?;
+    let collector = Collector::new(bench, &network.world)?;
     let first = network.first_run(&collector, &mut table)?;
     table.rows.extend(times);
     table.rows.push(network.restart(&collector, &first)?);
     table.rows.extend(network.one_more_follow(&collector)?);
-    table.rows.extend(network.live_phase(&collector)?.rows_if_all_are_live());
+    // There are sockets for all relays, so no note may wait for a turn.
+    let live = network.live_phase(&collector)?;
+    table.rows.extend([live.notes.requiring("all", live.is_complete), live.copies]);
     drop((network, relays));
-    table.rows.extend(verdicts::run(&rig, events)?);
+    table.rows.extend(verdicts::run(bench, events)?);
     if args.kills > 0 {
         // The rows so far are kept if the kills are interrupted.
-        table.write(&rig.out, REAL)?;
-        table.rows.push(kills::run(&rig, args.kills, events)?);
+        table.write(out, REAL)?;
+        table.rows.push(kills::run(bench, &engines, args.kills, events)?);
     }
-    let report = table.write(&rig.out, REAL)?;
-    Ok((table, report))
-}
-
-/// Gives the table, and the path of its report.
-pub(crate) fn measure_simulated(
-    launcher: &Launcher,
-    args: &SimulateCollectArgs,
-) -> anyhow::Result<(Table, PathBuf)> {
-    let rig = Rig::new(launcher, &[], args.out.as_deref())?;
-    let table = simulation::run(&rig, args, args.authors as usize * EVENTS_PER_AUTHOR)?;
-    let report = table.write(&rig.out, SIMULATED)?;
-    Ok((table, report))
+    Ok(table)
 }

@@ -5,26 +5,23 @@
 //! relay, and a reload adds the collector. Four upstreams each hold a quarter of `network-v2`. They
 //! stand in for other machines, so they run at idle priority. A run only counts if collected events
 //! are stored during every second of it.
-#![allow(clippy::print_stdout, reason = "the program's own output")]
 
-use std::fs::{self, File};
-use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::Context;
 use clap::{Args, value_parser};
 use rustix::process::{Pid, Signal, kill_process};
-use zeolite_loadgen::report::{Latency, Report, Status, Window};
+use zeolite_loadgen::report::{Report, Window};
 
+use crate::args::{CommonArgs, defaults};
 use crate::bench::{Bench, progress_bar};
-use crate::cli::CommonArgs;
-use crate::engine::{self, Installed};
+use crate::engine::{self, ZEOLITE};
+use crate::generator;
 use crate::instance::Instance;
 use crate::process::{Launcher, Process};
 use crate::results::Spread;
-use crate::{generator, scenario};
 
 const ABOUT: &str = "\
 Subscribers follow one author each, and notes are published at a steady rate. In every other run a reload adds a
@@ -76,13 +73,6 @@ pub struct CollectClientsArgs {
     corpora: PathBuf,
 }
 
-/// The result of one run.
-struct Measured {
-    ok: Latency,
-    delivery: Latency,
-    collected_per_s: f64,
-}
-
 /// The collected events that the relay had stored at one time.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
@@ -91,26 +81,20 @@ struct Sample {
 }
 
 pub fn run(args: &CollectClientsArgs) -> anyhow::Result<ExitCode> {
-    let common = CommonArgs {
-        engine_file: Vec::new(),
-        engine: vec!["zeolite".to_owned()],
-        corpus: "network-v2".to_owned(),
-        rounds: None,
-        out: None,
-        corpora: args.corpora.clone(),
-        stores: None,
-    };
-    let (engines, skipped) = engine::select(engine::load(&[])?, &common.engine)?;
-    if let Some(skipped) = skipped.first() {
-        bail!("{}", skipped.reason);
-    }
-    let zeolite = engines.first().context("zeolite is not among the relays")?;
-    let upstream = as_upstream(zeolite);
-    fs::create_dir_all(&args.work).context("cannot create the folder of --work")?;
+    let common = CommonArgs { corpora: args.corpora.clone(), ..defaults() };
+    let mut upstream = engine::require(ZEOLITE)?;
+    upstream.engine.command.splice(..0, ["chrt", "--idle", "0"].map(str::to_owned));
     let progress = progress_bar(2 * args.rounds as usize)?;
-    let events = Some(args.events);
-    let bench = Bench::new(Launcher::new()?, &common, events, false, progress, &args.work)?;
-    let upstreams = start_upstreams(&bench, &upstream)?;
+    let bench = Bench::new(Launcher::new()?, &common, None, false, progress, &args.work)?;
+    let corpus = bench.generate(None, args.events)?;
+    let mut upstreams = Vec::new();
+    for at in 0..UPSTREAMS {
+        let instance = bench.empty(&upstream)?;
+        instance.set("search.enabled", false)?;
+        bench.import(&instance, &corpus, &(at * 100 / UPSTREAMS..(at + 1) * 100 / UPSTREAMS))?;
+        // The process comes before its directory, so that it is dropped first.
+        upstreams.push((instance.start()?, instance));
+    }
     let urls: Vec<String> = upstreams.iter().map(|(_, instance)| instance.url()).collect();
     let table = format!("\n[[mirror]]\nurls = {}\n", serde_json::to_string(&urls)?);
 
@@ -118,9 +102,9 @@ pub fn run(args: &CollectClientsArgs) -> anyhow::Result<ExitCode> {
     let mut collecting = Vec::new();
     for round in 1..=args.rounds {
         bench.say(format!("round {round}: without collecting"));
-        without.push(measure(&bench, zeolite, args, None)?);
+        without.push(measure(&bench, args, None)?);
         bench.say(format!("round {round}: collecting"));
-        collecting.push(measure(&bench, zeolite, args, Some(&table))?);
+        collecting.push(measure(&bench, args, Some(&table))?);
         bench.progress.inc(2);
     }
     bench.progress.finish_and_clear();
@@ -128,42 +112,14 @@ pub fn run(args: &CollectClientsArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The same relay at idle priority, and without a search index to build.
-fn as_upstream(zeolite: &Installed) -> Installed {
-    let mut upstream = zeolite.clone();
-    upstream.engine.command.splice(..0, ["chrt", "--idle", "0"].map(str::to_owned));
-    if let Some(config) = &mut upstream.engine.config {
-        config.template += "\n[search]\nenabled = false\n";
-    }
-    upstream
-}
-
-/// Each process comes before its directory, so that it is dropped first.
-fn start_upstreams<'a>(
-    bench: &Bench<'a>,
-    upstream: &'a Installed,
-) -> anyhow::Result<Vec<(Process, Instance<'a>)>> {
-    let scenarios = scenario::load(&[])?;
-    let sync = scenarios.iter().find(|scenario| scenario.name == "sync");
-    let corpus = bench.corpus(sync.context("there is no scenario sync")?)?;
-    let corpus = corpus.context("the scenario sync has no corpus")?;
-    let start = |at: u64| {
-        let part = at * 100 / UPSTREAMS..(at + 1) * 100 / UPSTREAMS;
-        let instance = bench.fill(upstream, &corpus, &part)?;
-        Ok((instance.start()?, instance))
-    };
-    (0..UPSTREAMS).map(start).collect()
-}
-
 /// Runs the clients against a new relay, which is given `table` when they have subscribed.
-fn measure<'a>(
-    bench: &Bench<'a>,
-    zeolite: &'a Installed,
+fn measure(
+    bench: &Bench<'_>,
     args: &CollectClientsArgs,
     table: Option<&str>,
-) -> anyhow::Result<Measured> {
+) -> anyhow::Result<Report> {
     let CollectClientsArgs { subscribers, rate, seconds, .. } = *args;
-    let instance = bench.instance(&bench.launcher, zeolite)?;
+    let instance = bench.zeolite()?;
     let relay = instance.start()?;
     let words = format!(
         "run --url {} live --subscribers {subscribers} --rate {rate} --events {} --idle-s {LEAD_S}",
@@ -178,64 +134,41 @@ fn measure<'a>(
         if sampled.is_some_and(|at| at.elapsed() < SAMPLE_PERIOD) {
             return Ok(());
         }
-        let metrics = instance.get("/metrics", "text/plain").with_context(|| relay.last_words())?;
+        let metrics = instance.metrics().with_context(|| relay.last_words())?;
         if sampled.is_none() {
-            if metric(&metrics, "zeolite_subscriptions")? < f64::from(subscribers) {
+            if metrics.get("zeolite_subscriptions")? < f64::from(subscribers) {
                 return Ok(());
             }
             reload(&instance, &relay, table.unwrap_or_default())?;
         }
         sampled = Some(Instant::now());
-        samples.push(Sample::of(&metrics)?);
+        let stored = metrics.get(r#"zeolite_events_total{verdict="stored"}"#)?;
+        let collected = stored - metrics.get("zeolite_publish_seconds_count")?;
+        samples.push(Sample { unix_ms: UNIX_EPOCH.elapsed()?.as_millis() as u64, collected });
         Ok(())
     })?;
     generator::check_exit(&load, status)?;
     let log = relay.last_words();
     relay.stop();
 
-    let mut report = passed_row(generator::rows(instance.dir()))?;
+    let mut rows = generator::rows(instance.dir());
+    generator::check_rows(&rows).context("the clients failed")?;
+    let mut report = rows.pop().context("the load generator has reported nothing")?;
     let window = report.window.context("the load generator has not measured")?;
-    let collected_per_s = match table {
-        None => 0.0,
-        Some(_) => steady_rate(&samples, window).with_context(|| {
+    if table.is_some() {
+        let rate = steady_rate(&samples, window).with_context(|| {
             format!("the relay did not collect all the time; if it was done, raise --events\n{log}")
-        })?,
-    };
-    let mut latency = |name| report.latencies.remove(name).context("a latency is missing");
-    Ok(Measured { ok: latency("ok")?, delivery: latency("delivery")?, collected_per_s })
+        })?;
+        report.figures.insert("collected_per_s".to_owned(), rate);
+    }
+    Ok(report)
 }
 
 /// Adds to the configuration of a running relay.
 fn reload(instance: &Instance<'_>, relay: &Process, addition: &str) -> anyhow::Result<()> {
-    let config = instance.installed.engine.config.as_ref().context("there is no configuration")?;
-    let mut file = File::options().append(true).open(instance.dir().join(&config.name))?;
-    file.write_all(addition.as_bytes())?;
+    instance.configure(&(instance.config()? + addition))?;
     let pid = Pid::from_raw(i32::try_from(relay.id())?).context("the relay has no process id")?;
     Ok(kill_process(pid, Signal::HUP)?)
-}
-
-fn passed_row(mut rows: Vec<Report>) -> anyhow::Result<Report> {
-    let row = rows.pop().context("the load generator has reported nothing")?;
-    if let Some(error) = &row.error {
-        bail!("the clients failed: {error}");
-    }
-    let failed: Vec<_> = row.checks.iter().filter(|check| !check.passed).collect();
-    ensure!(row.status == Status::Passed, "the clients got wrong answers: {failed:?}");
-    Ok(row)
-}
-
-pub(crate) fn metric(metrics: &str, series: &str) -> anyhow::Result<f64> {
-    let value = |line: &str| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok();
-    metrics.lines().find_map(value).with_context(|| format!("the relay has no metric {series}"))
-}
-
-impl Sample {
-    fn of(metrics: &str) -> anyhow::Result<Self> {
-        let stored = metric(metrics, r#"zeolite_events_total{verdict="stored"}"#)?;
-        let published = metric(metrics, "zeolite_publish_seconds_count")?;
-        let unix_ms = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
-        Ok(Self { unix_ms, collected: stored - published })
-    }
 }
 
 /// Collected events a second within a window. `None` unless some came before its first sample, and
@@ -253,25 +186,26 @@ fn steady_rate(samples: &[Sample], window: Window) -> Option<f64> {
     Some((samples[last].collected - samples[first].collected) / seconds)
 }
 
-fn print_table(args: &CollectClientsArgs, without: &[Measured], collecting: &[Measured]) {
+fn print_table(args: &CollectClientsArgs, without: &[Report], collecting: &[Report]) {
     let CollectClientsArgs { subscribers, rate, seconds, rounds, .. } = args;
     println!(
         "{subscribers} subscribers, {rate} notes a second for {seconds} s; {UPSTREAMS} upstreams at idle \
          priority; median (range) of {rounds} rounds\n"
     );
     println!("{:18}{:>24}{:>24}{:>8}", "", "without", "collecting", "ratio");
-    let print_row = |name: &str, time_us: fn(&Measured) -> f64| {
+    let print_row = |name: &str, time_us: fn(&Report) -> f64| {
         let [without, with] =
             [without, collecting].map(|runs| Spread::of(runs.iter().map(time_us)));
         let Some((without, with)) = without.zip(with) else { return };
         let ratio = with.median / without.median;
         println!("{name:18}{:>24}{:>24}{ratio:>8.2}", without.text(1e-3, 2), with.text(1e-3, 2));
     };
-    print_row("OK p50, ms", |run| run.ok.p50_us);
-    print_row("OK p99, ms", |run| run.ok.p99_us);
-    print_row("delivery p50, ms", |run| run.delivery.p50_us);
-    print_row("delivery p99, ms", |run| run.delivery.p99_us);
-    if let Some(collected) = Spread::of(collecting.iter().map(|run| run.collected_per_s)) {
+    print_row("OK p50, ms", |run| run.latencies["ok"].p50_us);
+    print_row("OK p99, ms", |run| run.latencies["ok"].p99_us);
+    print_row("delivery p50, ms", |run| run.latencies["delivery"].p50_us);
+    print_row("delivery p99, ms", |run| run.latencies["delivery"].p99_us);
+    if let Some(collected) = Spread::of(collecting.iter().map(|run| run.figures["collected_per_s"]))
+    {
         println!("{:42}{:>24}", "collected events/s", collected.text(1.0, 0));
     }
 }

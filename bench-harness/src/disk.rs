@@ -11,22 +11,23 @@ mod probe;
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::process::Stdio;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use tempfile::TempDir;
 use zeolite_loadgen::report::Report;
 
-use self::beside::Work;
-use crate::bench::{Bench, Corpus, export_ids};
-use crate::engine::{self, Installed, Mechanism, find_program};
+use crate::bench::Bench;
+use crate::corpus::{Corpus, export_ids};
+use crate::engine::{self, Installed};
 use crate::generator;
-use crate::instance::{Instance, disk_bytes};
-use crate::load::{Outcome, error_row, memory_bytes};
-use crate::process::{Launcher, Process};
-use crate::scenario::Scenario;
+use crate::instance::{Instance, disk_bytes, files_in};
+use crate::load::memory_bytes;
+use crate::outcome::{Outcome, error_row, row};
+use crate::process::Launcher;
+use crate::scenario::{AGED, Mechanism, Scenario};
 
 /// How much of the corpus the store holds. The rest is published as new events.
 const HELD_PERCENT: u64 = 90;
@@ -37,19 +38,11 @@ const ROW_MAX: Duration = Duration::from_secs(12);
 /// Bulk publishing lasts a second for this many events of the corpus, up to [`ROW_MAX`].
 const EVENTS_PER_BULK_SECOND: f64 = 80_000.0;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
 /// The share of the requests of `apps` that is sent, chosen so that a slow relay answers them all.
 const APPS_SCALE: &str = "0.05";
 
-/// A relay that waits for its disk may be silent for longer than the load generator's default.
-const SILENCE_S: &str = "60";
-
 /// The row that describes the disk, the store and the memory limit.
 pub(crate) const PROBE: &str = "probe";
-
-/// The scenario whose store has been turned over by its size limit, instead of imported.
-pub(crate) const AGED: &str = "disk-aged";
 
 /// Jobs run in this order: first without the memory limit, and last if they change the store.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -81,22 +74,9 @@ pub(crate) fn run<'a>(
 ) -> anyhow::Result<Outcome> {
     let jobs = jobs(scenario)?;
     let corpus = bench.corpus(scenario)?.context("the scenario has no corpus")?;
-    let mut store = if scenario.name == AGED {
-        bench.custom_instance(installed, &corpus, "-aged", |store| {
-            aged::fill(bench, store, &corpus)
-        })?
-    } else if installed.engine.is_zeolite() {
-        bench.filled_instance(installed, &corpus, 0..HELD_PERCENT)?
-    } else {
-        // Other relays rely on the kernel's read-ahead, which works best on a compacted store.
-        bench.custom_instance(installed, &corpus, "-compacted", |store| {
-            bench.import(store, &corpus, &(0..HELD_PERCENT))?;
-            store.compact_in_place()
-        })?
-    };
+    let mut store = prepare(bench, scenario, installed, &corpus)?;
     let rows = Rows {
         launcher: bench.launcher.clone(),
-        zeolite: engine::zeolite()?,
         scratch: tempfile::tempdir_in(corpus.path.parent().context("a corpus is in a folder")?)?,
         memory_bytes: memory_bytes(&store, memory_percent)?,
         corpus: corpus.clone(),
@@ -125,6 +105,32 @@ pub(crate) fn run<'a>(
     Ok(Outcome { rows, stderr: None, corpus: Some(corpus.id) })
 }
 
+/// A copy of the filled store, since some jobs change it.
+fn prepare<'a>(
+    bench: &mut Bench<'a>,
+    scenario: &Scenario,
+    installed: &'a Installed,
+    corpus: &Corpus,
+) -> anyhow::Result<Instance<'a>> {
+    let filled = if scenario.name == AGED {
+        bench.filled_by(installed, corpus, "-aged", |store| aged::fill(bench, store, corpus))?
+    } else if installed.engine.is_zeolite() {
+        return bench.filled_instance(installed, corpus, 0..HELD_PERCENT);
+    } else {
+        // Other relays rely on the kernel's read-ahead, which works best on a compacted store.
+        bench.filled_by(installed, corpus, "-compacted", |store| {
+            bench.import(store, corpus, &(0..HELD_PERCENT))?;
+            if let Some(copy) = store.compacted_copy()?
+                && let [file] = &files_in(copy.path())?[..]
+            {
+                fs::copy(file, store.largest_file()?)?;
+            }
+            Ok(())
+        })?
+    };
+    filled.copy(&bench.launcher, bench.work.path())
+}
+
 /// A scenario's jobs with their names, in the order in which they must run.
 fn jobs(scenario: &Scenario) -> anyhow::Result<Vec<(Job, &str)>> {
     let mut jobs = Vec::new();
@@ -139,8 +145,6 @@ fn jobs(scenario: &Scenario) -> anyhow::Result<Vec<(Job, &str)>> {
 struct Rows {
     /// Without the limit on memory.
     launcher: Launcher,
-    /// The mirror of every relay.
-    zeolite: Installed,
     scratch: TempDir,
     memory_bytes: u64,
     corpus: Corpus,
@@ -151,30 +155,27 @@ impl Rows {
     /// Returns no row if the relay lacks what the job needs.
     fn measure(&self, job: Job, case: &str, store: &Instance<'_>) -> anyhow::Result<Vec<Report>> {
         let has_nip77 = store.installed.engine.can_serve(Mechanism::Negentropy);
+        if job == Job::MirrorCached || (job == Job::Nip77Cached && has_nip77) {
+            store.cache_store()?;
+        }
         Ok(match job {
             Job::Probe => vec![probe::measure(store, self.memory_bytes)?],
             Job::Nip77Cached | Job::Nip77 if !has_nip77 => Vec::new(),
-            Job::MirrorCached => {
-                store.cache_store()?;
-                vec![self.mirror(case, store, Mechanism::Auto)?]
-            }
-            Job::Nip77Cached => {
-                store.cache_store()?;
+            Job::Apps => self.apps(store)?,
+            Job::Mirror | Job::MirrorCached => vec![self.mirror(case, store, Mechanism::Auto)?],
+            Job::Nip77 | Job::Nip77Cached => {
                 vec![self.mirror(case, store, Mechanism::Negentropy)?]
             }
-            Job::Apps => self.apps(store)?,
-            Job::Mirror => vec![self.mirror(case, store, Mechanism::Auto)?],
-            Job::Nip77 => vec![self.mirror(case, store, Mechanism::Negentropy)?],
             Job::Export => Vec::from_iter(self.export(store)?),
             Job::Compact => Vec::from_iter(self.compact(store)?),
             Job::Check => Vec::from_iter(self.check(store)?),
             Job::Duplicates | Job::New => self.bulk(case, store)?,
-            Job::Idle => vec![self.beside(case, store, Work::Nothing)?],
-            Job::BesideMirror => vec![self.beside(case, store, Work::Mirror)?],
-            Job::BesideFilteredNip77 => vec![self.beside(case, store, Work::FilteredNip77)?],
-            Job::BesideBan => vec![self.beside(case, store, Work::Ban)?],
-            Job::BesideEviction => vec![self.beside(case, store, Work::Eviction)?],
-            Job::BesideReindex => vec![self.beside(case, store, Work::Reindex)?],
+            Job::Idle
+            | Job::BesideMirror
+            | Job::BesideFilteredNip77
+            | Job::BesideBan
+            | Job::BesideEviction
+            | Job::BesideReindex => vec![self.beside(case, store, job)?],
         })
     }
 
@@ -184,15 +185,15 @@ impl Rows {
         source: &Instance<'_>,
         mechanism: Mechanism,
     ) -> anyhow::Result<Report> {
-        let sink = Instance::create(&self.launcher, &self.zeolite, self.scratch.path())?;
+        let sink = Instance::create(&self.launcher, engine::zeolite()?, self.scratch.path())?;
         let relay = source.start()?;
-        let mut mirror = start_mirror(source, &sink, mechanism, &[])?;
+        let mut mirror = sink.sync(mechanism, &source.url(), "down", &[])?;
         let start = Instant::now();
-        self.wait_briefly(&mut mirror)?;
+        mirror.succeeds_within(ROW_MAX)?;
         mirror.stop();
         let seconds = start.elapsed().as_secs_f64();
         relay.stop();
-        Ok(row(case, "events_per_s", export_ids(&sink)?.len() as f64 / seconds))
+        Ok(row(case, &[("events_per_s", export_ids(&sink)?.len() as f64 / seconds)]))
     }
 
     fn export(&self, store: &Instance<'_>) -> anyhow::Result<Option<Report>> {
@@ -205,26 +206,20 @@ impl Rows {
         let start = Instant::now();
         let mut export = store.spawn("export", command, &[], Stdio::null(), writer)?;
         let lines = thread::spawn(|| count_lines(reader));
-        self.wait_briefly(&mut export)?;
+        export.succeeds_within(ROW_MAX)?;
         let seconds = start.elapsed().as_secs_f64();
         drop(export);
         let events = lines.join().expect("counting does not panic")?;
-        Ok(Some(row("export", "events_per_s", events as f64 / seconds)))
+        Ok(Some(row("export", &[("events_per_s", events as f64 / seconds)])))
     }
 
     fn compact(&self, store: &Instance<'_>) -> anyhow::Result<Option<Report>> {
-        let command = &store.installed.engine.compact;
-        if command.is_empty() {
-            return Ok(None);
-        }
         let dir = tempfile::tempdir_in(self.scratch.path())?;
-        let values = [("file", dir.path().join("compacted").to_string_lossy().into_owned())];
         let start = Instant::now();
-        let mut compact =
-            store.spawn("compaction", command, &values, Stdio::null(), Stdio::null())?;
-        self.wait_briefly(&mut compact)?;
+        let Some(mut compact) = store.compact(dir.path())? else { return Ok(None) };
+        compact.succeeds_within(ROW_MAX)?;
         let megabytes = disk_bytes(dir.path())? as f64 / 1e6;
-        Ok(Some(row("compact", "mb_per_s", megabytes / start.elapsed().as_secs_f64())))
+        Ok(Some(row("compact", &[("mb_per_s", megabytes / start.elapsed().as_secs_f64())])))
     }
 
     /// Only zeolite has this command. Its rate is only known at its end.
@@ -232,20 +227,18 @@ impl Rows {
         if !store.installed.engine.is_zeolite() {
             return Ok(None);
         }
-        let command = ["{bin}", "--config", "{config}", "check"].map(str::to_owned);
         let start = Instant::now();
-        let mut check = store.spawn("check", &command, &[], Stdio::null(), Stdio::null())?;
+        let mut check = store.command("check", Stdio::null())?;
         let (seconds, _) = check.finish(start, self.time_max, || {})?;
         let megabytes = store.largest_file()?.metadata()?.len() as f64 / 1e6;
-        Ok(Some(row("check", "mb_per_s", megabytes / seconds)))
+        Ok(Some(row("check", &[("mb_per_s", megabytes / seconds)])))
     }
 
     fn apps(&self, store: &Instance<'_>) -> anyhow::Result<Vec<Report>> {
         let plan = format!("{}.disk-apps", self.corpus.path.display());
         let seconds = ROW_MAX.as_secs().to_string();
-        let mut args = vec!["apps", "--no-visits", "--scale", APPS_SCALE];
-        args.extend(["--keep", &plan, "--stop-after-s", &seconds]);
-        self.load(store, &args)
+        let args = ["apps", "--no-visits", "--scale", APPS_SCALE];
+        self.load(store, &[args, ["--keep", &plan, "--stop-after-s", &seconds]].concat())
     }
 
     fn bulk(&self, case: &str, store: &Instance<'_>) -> anyhow::Result<Vec<Report>> {
@@ -257,53 +250,11 @@ impl Rows {
         Duration::from_secs_f64(self.corpus.id.events as f64 / EVENTS_PER_BULK_SECOND).min(ROW_MAX)
     }
 
-    /// Starts the relay, and runs a driver of the load generator against it.
     fn load(&self, store: &Instance<'_>, driver: &[&str]) -> anyhow::Result<Vec<Report>> {
-        let relay = store.start()?;
-        let url = store.url();
-        let pid = relay.id().to_string();
-        let file = self.corpus.path.to_string_lossy();
         let held = HELD_PERCENT.to_string();
-        let mut args = vec!["run", "--url", &url, "--pid", &pid, "--silence-s", SILENCE_S];
-        args.extend(driver);
-        args.extend(["--corpus", &file, "--held", &held]);
-        let rows = generator::run(&self.launcher, &args, self.scratch.path());
-        relay.stop();
-        rows
+        let driver = [driver, &["--held", &held]].concat();
+        generator::drive(&self.launcher, store, &self.corpus.path, &driver)
     }
-
-    /// Returns at the end of a command, or after [`ROW_MAX`].
-    fn wait_briefly(&self, process: &mut Process) -> anyhow::Result<()> {
-        let start = Instant::now();
-        while start.elapsed() < ROW_MAX {
-            if let Some(status) = process.exit_status() {
-                ensure!(status.success(), "a command failed: {status}\n{}", process.last_words());
-                break;
-            }
-            ensure!(!self.launcher.is_interrupted(), "interrupted");
-            thread::sleep(POLL_INTERVAL);
-        }
-        Ok(())
-    }
-}
-
-/// Starts `zeolite-mirror`, with `flags` added to the sink's sync command.
-fn start_mirror(
-    source: &Instance<'_>,
-    sink: &Instance<'_>,
-    mechanism: Mechanism,
-    flags: &[&str],
-) -> anyhow::Result<Process> {
-    let sync = sink.installed.engine.sync_command(mechanism).context("no such sync command")?;
-    let program = find_program("zeolite-mirror").map_err(anyhow::Error::msg)?;
-    let values = [
-        ("bin", program.to_string_lossy().into_owned()),
-        ("url", source.url()),
-        ("direction", "down".to_owned()),
-    ];
-    let mut command = sync.command.clone();
-    command.extend(flags.iter().map(|flag| (*flag).to_owned()));
-    sink.spawn("mirror", &command, &values, Stdio::null(), Stdio::null())
 }
 
 fn count_lines(input: impl Read) -> io::Result<u64> {
@@ -313,9 +264,4 @@ fn count_lines(input: impl Read) -> io::Result<u64> {
         lines += 1;
     }
     Ok(lines)
-}
-
-fn row(case: &str, figure: &str, value: f64) -> Report {
-    let figures = [(figure.to_owned(), value)].into();
-    Report { case: case.to_owned(), figures, ..Report::default() }
 }

@@ -32,8 +32,7 @@ pub(crate) fn convert(
     out: &Path,
     work: &Path,
 ) -> anyhow::Result<()> {
-    let zeolite = engine::zeolite()?;
-    let store = Instance::create(launcher, &zeolite, work)?;
+    let store = Instance::create(launcher, engine::zeolite()?, work)?;
     let mut import = store.import(&fs::canonicalize(dump)?)?;
     let status = import.wait(TIME_MAX, || Ok(()))?;
     let is_done = status.code().is_some_and(|code| code == 0 || code == IMPORT_FINDINGS);

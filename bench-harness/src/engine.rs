@@ -1,18 +1,23 @@
 //! Relays as data: how to find, configure, start and fill one. `docs/benchmarks/method.md`
 //! explains the files.
 
+pub(crate) mod strfry;
+
 use std::collections::BTreeMap;
+use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{env, fs};
+use std::sync::LazyLock;
 
-use anyhow::{Context, bail, ensure};
-use clap::ValueEnum;
+use anyhow::{Context, anyhow, bail, ensure};
 use serde::Deserialize;
 
 use crate::results::{Identity, Skipped};
-use crate::scenario::{Scenario, ZEOLITE_ONLY};
-use crate::strfry;
+pub use crate::scenario::Mechanism;
+use crate::scenario::{Scenario, ZEOLITE_ONLY, load_all};
+
+pub(crate) const ZEOLITE: &str = "zeolite";
+pub(crate) const STRFRY: &str = "strfry";
 
 /// In the order of the first round.
 const BUILT_IN: [&str; 5] = [
@@ -89,18 +94,6 @@ pub struct SyncCommand {
     pub command: Vec<String>,
 }
 
-#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum Mechanism {
-    /// NIP-77: compare sets, then fetch what is missing
-    #[default]
-    Negentropy,
-    /// Page after page of REQ with `until`
-    Paged,
-    /// What the sink does by default
-    Auto,
-}
-
 impl Engine {
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let engine: Self = toml::from_str(text)?;
@@ -169,24 +162,16 @@ pub fn load(files: &[PathBuf]) -> anyhow::Result<Vec<Engine>> {
     load_all(&BUILT_IN, files, Engine::parse)
 }
 
-/// The built-in zeolite, for a measurement that needs it whichever relays are compared.
-pub(crate) fn zeolite() -> anyhow::Result<Installed> {
-    let (mut found, absent) = select(load(&[])?, &["zeolite".to_owned()])?;
+/// A built-in relay that a measurement needs, whichever relays are compared.
+pub(crate) fn require(name: &str) -> anyhow::Result<Installed> {
+    let (mut found, absent) = select(load(&[])?, &[name.to_owned()])?;
     found.pop().with_context(|| absent.into_iter().map(|it| it.reason).collect::<String>())
 }
 
-pub(crate) fn load_all<T>(
-    built_in: &[&str],
-    files: &[PathBuf],
-    parse: fn(&str) -> anyhow::Result<T>,
-) -> anyhow::Result<Vec<T>> {
-    let mut all = built_in.iter().map(|text| parse(text)).collect::<anyhow::Result<Vec<T>>>()?;
-    for file in files {
-        let name = file.display();
-        let text = fs::read_to_string(file).with_context(|| format!("cannot read {name}"))?;
-        all.push(parse(&text).with_context(|| format!("{name} is not valid"))?);
-    }
-    Ok(all)
+/// The built-in zeolite, which is looked up once.
+pub(crate) fn zeolite() -> anyhow::Result<&'static Installed> {
+    static FOUND: LazyLock<anyhow::Result<Installed>> = LazyLock::new(|| require(ZEOLITE));
+    FOUND.as_ref().map_err(|error| anyhow!("{error:#}"))
 }
 
 #[derive(Clone, Debug)]

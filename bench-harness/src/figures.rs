@@ -6,7 +6,6 @@
 //!                                                  ^                    +--> tables of README.md
 //!                    queries, writes, subscribers -+
 //! ```
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
 mod headlines;
 mod large;
@@ -22,17 +21,18 @@ mod tables;
 mod writes;
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
+use clap::Args;
 
 use self::page::Rendered;
 use self::sections::Section;
-use crate::cli::{CommonArgs, FiguresArgs};
+use crate::args::{CommonArgs, defaults, parse_events};
 use crate::engine;
 use crate::process::{INTERRUPTED, Launcher};
-use crate::results::date_and_time;
+use crate::results::folder_or_default;
 
 const DOCS: &str = "docs/benchmarks";
 const README: &str = "README.md";
@@ -44,6 +44,72 @@ pub(crate) const PEER: &str = "strfry";
 const SECOND_PEER: &str = "nosfry";
 const RELAYS: [&str; 3] = [OURS, PEER, SECOND_PEER];
 
+const FIGURES_EXAMPLES: &str = "\
+Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 50 GB of
+disk, and takes about three hours on two cores. nosfry takes part if it is installed. Each section is written as soon as
+it is measured, and the tables of README.md are copied from the page. If a measurement fails, its section stays as it
+is, and the exit code is 1.
+
+Examples:
+  STRFRY_BIN=/path/to/strfry NOSFRY_BIN=/path/to/nosfry zeolite-bench figures
+  zeolite-bench figures --only apps,connections             renew two sections
+  zeolite-bench figures --only apps --stores results/stores keep the filled stores for the next run
+  zeolite-bench figures --events 20000 --docs /tmp/trial    a trial with small stores
+  zeolite-bench figures --from results/DATE                 write the page again, without measuring
+  zeolite-bench figures --from results/DATE --retry         first repeat what has failed";
+
+#[derive(Args, Debug)]
+#[command(after_help = FIGURES_EXAMPLES)]
+pub struct FiguresArgs {
+    /// Take the rows of this results folder instead of measuring
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["events", "out"])]
+    pub from: Option<PathBuf>,
+    /// Measure those of its scenarios again that have a failed row
+    #[arg(long, requires = "from")]
+    pub retry: bool,
+    /// Renew only these sections, in this order, and leave the others as they are
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = section_names())]
+    pub only: Vec<String>,
+    /// An alias of `--only collecting`
+    #[arg(long, hide = true)]
+    pub only_collecting: bool,
+    /// An alias of `--only members`
+    #[arg(long, hide = true)]
+    pub only_members: bool,
+    /// An alias of `--only visits`
+    #[arg(long, hide = true)]
+    pub only_visits: bool,
+    /// How often each scenario is measured [default: three times for headlines, else once or twice]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub rounds: Option<u32>,
+    /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]
+    #[arg(long, value_name = "DIR")]
+    pub docs: Option<PathBuf>,
+    /// Events of every corpus, for a trial
+    #[arg(long, value_name = "N", value_parser = parse_events, requires = "docs")]
+    pub events: Option<u64>,
+    /// Results folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+    /// Where generated events are kept
+    #[arg(long, value_name = "DIR", default_value = "results/corpora")]
+    pub corpora: PathBuf,
+    /// Keep filled stores here for later runs; that of a relay which was built anew is filled again
+    #[arg(long, value_name = "DIR")]
+    pub stores: Option<PathBuf>,
+}
+
+impl FiguresArgs {
+    /// The sections that the flags name.
+    pub(crate) fn sections(&self) -> Vec<&str> {
+        let mut names: Vec<&str> = self.only.iter().map(String::as_str).collect();
+        names.extend(self.only_collecting.then_some("collecting"));
+        names.extend(self.only_members.then_some("members"));
+        names.extend(self.only_visits.then_some("visits"));
+        names
+    }
+}
+
 pub(crate) fn section_names() -> Vec<&'static str> {
     plan::SECTIONS.iter().map(|section| section.name).collect()
 }
@@ -53,24 +119,23 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         Path::new(DOCS).is_dir() && Path::new(README).is_file(),
         "{DOCS} is not here: run this in the root of zeolite's sources"
     );
-    let dated = Path::new("results").join(date_and_time());
-    let folder = args.from.as_ref().or(args.out.as_ref()).unwrap_or(&dated);
+    let folder = &folder_or_default(args.from.as_deref().or(args.out.as_deref()));
     let sections = chosen_sections(args)?;
     let is_measuring = args.from.is_none() || args.retry;
     if is_measuring && sections.iter().any(|section| section.needs_peer()) {
-        require_relays()?;
+        for name in [OURS, PEER] {
+            engine::require(name).with_context(|| format!("the page needs {name}"))?;
+        }
     }
     fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     // Sections share their filled stores.
     let stores = tempfile::Builder::new().prefix("stores-").tempdir_in(folder)?;
     let common = CommonArgs {
-        engine_file: Vec::new(),
         engine: RELAYS.map(str::to_owned).to_vec(),
-        corpus: CORPUS.to_owned(),
         rounds: args.rounds,
-        out: None,
         corpora: args.corpora.clone(),
         stores: Some(args.stores.as_deref().unwrap_or(stores.path()).to_owned()),
+        ..defaults()
     };
     let launcher = Launcher::new()?;
     let mut page =
@@ -78,7 +143,7 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
     let mut failed = Vec::new();
     for section in sections {
         let measured = match args.from {
-            None => section.measure(&launcher, folder, args.events, &common),
+            None => section.measure(folder, args.events, &common),
             Some(_) if args.retry => section.retry(folder, &common),
             Some(_) => Ok(()),
         };
@@ -119,14 +184,6 @@ fn chosen_sections(args: &FiguresArgs) -> anyhow::Result<Vec<&'static Section>> 
         );
     }
     Ok(sections)
-}
-
-fn require_relays() -> anyhow::Result<()> {
-    let (_, absent) = engine::select(engine::load(&[])?, &[OURS, PEER].map(str::to_owned))?;
-    if let Some(absent) = absent.first() {
-        bail!("the page needs {}: {}", absent.name, absent.reason);
-    }
-    Ok(())
 }
 
 fn write(args: &FiguresArgs, page: &str, section: &Rendered) -> anyhow::Result<()> {

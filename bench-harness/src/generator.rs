@@ -5,16 +5,16 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{ExitCode, ExitStatus, Stdio};
-use std::time::Duration;
 
 use anyhow::bail;
 use clap::Parser;
 use zeolite_loadgen::report::Report;
 
-use crate::process::{Launcher, Process};
+use crate::instance::Instance;
+use crate::process::{COMMAND_MAX, Launcher, Process};
 
-/// Generating or publishing a million events.
-const TIME_MAX: Duration = Duration::from_secs(3600);
+/// A large commit or a slow disk can hold up all responses for longer than the default allows.
+const SILENCE_S: &str = "120";
 
 /// The exit code of a run in which some rows did not pass.
 const FINDINGS: i32 = 3;
@@ -49,7 +49,34 @@ pub fn check_exit(process: &Process, status: ExitStatus) -> anyhow::Result<()> {
 pub fn run(launcher: &Launcher, args: &[&str], dir: &Path) -> anyhow::Result<Vec<Report>> {
     let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
     let mut process = spawn(launcher, &args, dir)?;
-    let status = process.wait(TIME_MAX, || Ok(()))?;
+    let status = process.wait(COMMAND_MAX, || Ok(()))?;
     check_exit(&process, status)?;
     Ok(rows(dir))
+}
+
+/// Fails with the first error or failed check of the rows.
+pub(crate) fn check_rows(rows: &[Report]) -> anyhow::Result<()> {
+    if let Some(error) = rows.iter().find_map(|row| row.error.as_ref()) {
+        bail!("{error}");
+    }
+    match rows.iter().flat_map(|row| &row.checks).find(|check| !check.passed) {
+        Some(check) => bail!("{} is {} instead of {}", check.name, check.found, check.expected),
+        None => Ok(()),
+    }
+}
+
+/// Starts the relay, runs a driver on a corpus against it, and stops it.
+pub(crate) fn drive(
+    launcher: &Launcher,
+    instance: &Instance<'_>,
+    corpus: &Path,
+    driver: &[&str],
+) -> anyhow::Result<Vec<Report>> {
+    let relay = instance.start()?;
+    let (url, pid) = (instance.url(), relay.id().to_string());
+    let target = ["run", "--url", &url, "--pid", &pid, "--silence-s", SILENCE_S];
+    let corpus = ["--corpus", &corpus.to_string_lossy()];
+    let rows = run(launcher, &[&target, driver, &corpus].concat(), instance.dir());
+    relay.stop();
+    rows
 }

@@ -4,25 +4,20 @@
 //! Signatures and the search index are left out, so the rate is the store's own.
 
 use std::io::{self, Write};
-use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use zeolite_loadgen::aging::unsigned_lines;
 use zeolite_loadgen::corpus::{Generator, SEED};
-use zeolite_loadgen::report::Report;
 
-use crate::aging::{command, stats, time_client};
 use crate::bench::Bench;
-use crate::collect_clients::metric;
+use crate::client::time_client;
 use crate::engine::Installed;
 use crate::instance::Instance;
-use crate::load::Outcome;
+use crate::outcome::{Outcome, row};
 use crate::results::{CorpusId, number};
-use crate::scenario::Scenario;
-
-pub(crate) const NAME: &str = "growth";
+use crate::scenario::{GROWTH, Scenario};
 
 const PARTS: u64 = 10;
 
@@ -39,8 +34,8 @@ pub(crate) fn run<'a>(
 ) -> anyhow::Result<Outcome> {
     let (shape, events) = bench.shape_and_events(scenario)?;
     let mut generator = Generator::new(shape, events as usize, SEED);
-    let mut store = bench.instance(&bench.launcher, installed)?;
-    store.set("search", "enabled", false)?;
+    let mut store = bench.empty(installed)?;
+    store.set("search.enabled", false)?;
     store.limit_memory(MEMORY_BYTES)?;
     let part_events = events / PARTS;
     let client_time = Duration::from_secs_f64(part_events as f64 / EVENTS_PER_CLIENT_SECOND);
@@ -48,24 +43,22 @@ pub(crate) fn run<'a>(
     let mut rows = Vec::new();
     for part in 1..=PARTS {
         let case = number((part * part_events) as f64, 0);
-        bench.say(format!("{NAME}: {} up to {case} events", installed.name()));
+        bench.say(format!("{GROWTH}: {} up to {case} events", installed.name()));
         // Generated ahead and kept in memory, so that the import has the cores and the disk to itself.
         let lines = unsigned_lines(&mut generator, part_events as usize)?;
         let seconds = import(&store, lines, Duration::from_secs(scenario.timeout_s))?;
-        let stored = metric(&stats(&store)?, "events")?;
+        let stored = store.stats()?.get("events")?;
         ensure!(stored > stored_before, "the import up to {case} events has stored nothing");
         stored_before = stored;
-        let figures = [
+        let mut figures = vec![
             ("events_per_s", part_events as f64 / seconds),
             ("stored", stored),
             ("store_mb", store.store_bytes()? as f64 / 1e6),
         ];
-        let figures = figures.map(|(name, value)| (name.to_owned(), value)).into();
-        let mut row = Report { case, figures, ..Report::default() };
         let relay = store.start()?;
-        time_client(&store, client_time, &mut row)?;
+        figures.extend(time_client(&store, client_time)?);
         relay.stop();
-        rows.push((row, None));
+        rows.push((row(&case, &figures), None));
     }
     let corpus = CorpusId { shape: shape.name(), events, ..CorpusId::default() };
     Ok(Outcome { rows, stderr: None, corpus: Some(corpus) })
@@ -75,7 +68,7 @@ pub(crate) fn run<'a>(
 fn import(store: &Instance<'_>, lines: Vec<u8>, time_max: Duration) -> anyhow::Result<f64> {
     let (input, mut pipe) = io::pipe()?;
     let start = Instant::now();
-    let mut import = command(store, "import --no-verify -", input, Stdio::null())?;
+    let mut import = store.command("import --no-verify -", input)?;
     let writer = thread::spawn(move || {
         let written = pipe.write_all(&lines);
         // The import must not wait for the end of its input while gigabytes are freed.

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use zeolite_loadgen::report::Report;
 
-use crate::collect_clients::metric;
 use crate::instance::Instance;
 use crate::process::{Process, Sample, Samples};
 
@@ -51,7 +50,7 @@ fn idle_since(samples: &[Sample]) -> Option<Sample> {
 
 /// An indexer that waits for a core or for the disk uses no CPU time.
 fn is_indexing(instance: &Instance<'_>) -> bool {
-    let lag = || metric(&instance.get("/metrics", "text/plain")?, "zeolite_search_lag_events");
+    let lag = || instance.metrics()?.get("zeolite_search_lag_events");
     instance.installed.engine.is_zeolite() && lag().is_ok_and(|lag| lag > SEARCH_LAG_MAX)
 }
 
@@ -101,6 +100,20 @@ impl Work {
         ];
         report.figures.extend(figures.map(|(name, value)| (name.to_owned(), value)));
     }
+}
+
+/// Lets the relay do the work that an import leaves to it, such as building a search index, so
+/// that no measurement shares the cores with it.
+pub(crate) fn settle(instance: &Instance<'_>) -> anyhow::Result<()> {
+    // Such a store was filled through the running relay.
+    if instance.installed.engine.import.is_empty() {
+        return Ok(());
+    }
+    let mut relay = instance.start()?;
+    // A relay that is never idle is measured as it is.
+    wait(instance, &mut relay, &mut Samples::default())?;
+    relay.stop();
+    Ok(())
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! A relay's own directory, with its configuration and store, and the commands that work on them.
 
+mod zeolite;
+
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -11,16 +13,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use tempfile::TempDir;
 
-use crate::engine::{Installed, fill, fill_words};
-use crate::idle;
-use crate::locked::MemoryLock;
-use crate::process::{Launcher, Process, Samples};
+use crate::engine::{Installed, fill, fill_words, find_program};
+use crate::process::{Launcher, Process};
+use crate::scenario::Mechanism;
 
 /// Between two attempts to reach a relay that starts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-
-/// A store of a million events is copied in seconds.
-const COPY_MAX: Duration = Duration::from_secs(1200);
 
 /// For one attempt. A relay that accepts and says nothing is asked again.
 const HANDSHAKE_MAX: Duration = Duration::from_millis(500);
@@ -70,9 +68,9 @@ impl<'a> Instance<'a> {
         let target = copy.store().to_string_lossy().into_owned();
         for words in [vec!["cp", "-a", "store/.", &target], vec!["sync", "-f", &target]] {
             let words: Vec<String> = words.into_iter().map(str::to_owned).collect();
-            let mut process =
+            let process =
                 launcher.spawn("copy", &words, self.dir(), Stdio::null(), Stdio::null())?;
-            process.finish(Instant::now(), COPY_MAX, || {}).context("is the disk full?")?;
+            process.complete().context("is the disk full?")?;
         }
         Ok(copy)
     }
@@ -102,38 +100,22 @@ impl<'a> Instance<'a> {
         files_in(&self.store())?.into_iter().max_by_key(size).context("the store has no files")
     }
 
-    /// The store's size without free pages; `None` if the relay has no command that removes them.
-    pub(crate) fn compacted_bytes(&self) -> anyhow::Result<Option<u64>> {
-        self.compacted_copy()?.map(|dir| disk_bytes(dir.path())).transpose()
-    }
-
-    /// Replaces the store's main file with a compacted one, if the relay's command writes a single file.
-    pub(crate) fn compact_in_place(&self) -> anyhow::Result<()> {
-        let Some(dir) = self.compacted_copy()? else { return Ok(()) };
-        if let [compacted] = &files_in(dir.path())?[..] {
-            fs::copy(compacted, self.largest_file()?)?;
-        }
-        Ok(())
-    }
-
-    fn compacted_copy(&self) -> anyhow::Result<Option<TempDir>> {
+    /// Starts copying the store into `dir` without its free pages; `None` if the relay cannot.
+    pub(crate) fn compact(&self, dir: &Path) -> anyhow::Result<Option<Process>> {
         let command = &self.installed.engine.compact;
         if command.is_empty() {
             return Ok(None);
         }
-        let dir = tempfile::tempdir_in(self.dir())?;
-        let values = [("file", dir.path().join("compacted").to_string_lossy().into_owned())];
-        let mut process =
-            self.spawn("compaction", command, &values, Stdio::null(), Stdio::null())?;
-        process.finish(Instant::now(), COPY_MAX, || {})?;
-        Ok(Some(dir))
+        let values = [("file", dir.join("compacted").to_string_lossy().into_owned())];
+        self.spawn("compaction", command, &values, Stdio::null(), Stdio::null()).map(Some)
     }
 
-    /// Keeps the store and the relay's program in memory.
-    pub(crate) fn lock_store(&self) -> anyhow::Result<MemoryLock> {
-        let mut files = files_in(&self.store())?;
-        files.push(self.installed.program.clone());
-        MemoryLock::new(&files)
+    /// A directory with a compacted copy of the store; `None` if the relay cannot make one.
+    pub(crate) fn compacted_copy(&self) -> anyhow::Result<Option<TempDir>> {
+        let dir = tempfile::tempdir_in(self.dir())?;
+        let Some(compaction) = self.compact(dir.path())? else { return Ok(None) };
+        compaction.complete()?;
+        Ok(Some(dir))
     }
 
     pub(crate) fn is_interrupted(&self) -> bool {
@@ -169,59 +151,42 @@ impl<'a> Instance<'a> {
 
     /// Turns private kinds on for the processes that it starts from now on.
     pub fn make_kinds_private(&self) -> anyhow::Result<()> {
-        let engine = &self.installed.engine;
-        if let (Some(config), Some(template)) = (&engine.config, engine.private_template()) {
-            fs::write(self.dir().join(&config.name), fill(&template, &self.values))?;
-        }
-        Ok(())
+        self.installed.engine.private_template().map_or(Ok(()), |text| self.configure(&text))
     }
 
     /// Changes the configuration as the engine file says for this scenario.
     pub(crate) fn configure_for(&self, scenario: &str) -> anyhow::Result<()> {
-        let engine = &self.installed.engine;
-        if let (Some(config), Some(texts)) = (&engine.config, engine.scenario.get(scenario)) {
-            let path = self.dir().join(&config.name);
-            let mut config = fs::read_to_string(&path)?;
-            for (text, replacement) in texts {
-                config =
-                    config.replace(&fill(text, &self.values), &fill(replacement, &self.values));
-            }
-            fs::write(path, config)?;
+        for (text, new) in self.installed.engine.scenario.get(scenario).into_iter().flatten() {
+            self.configure(&self.config()?.replace(&fill(text, &self.values), new))?;
         }
         Ok(())
     }
 
     /// Undoes all changes to the configuration.
     pub(crate) fn reset_config(&self) -> anyhow::Result<()> {
-        if let Some(config) = &self.installed.engine.config {
-            fs::write(self.dir().join(&config.name), fill(&config.template, &self.values))?;
-        }
-        Ok(())
+        let config = self.installed.engine.config.as_ref();
+        config.map_or(Ok(()), |config| self.configure(&config.template))
     }
 
-    /// Sets one value in a configuration that is written in TOML.
-    pub(crate) fn set(
-        &self,
-        table: &str,
-        key: &str,
-        value: impl Into<toml::Value>,
-    ) -> anyhow::Result<()> {
-        let config = self.installed.engine.config.as_ref().context("the engine has no [config]")?;
-        let path = self.dir().join(&config.name);
-        let mut file: toml::Table = fs::read_to_string(&path)?.parse()?;
-        let entry = file.entry(table).or_insert_with(|| toml::Table::new().into());
-        let settings = entry.as_table_mut().with_context(|| format!("{table} is not a table"))?;
-        settings.insert(key.to_owned(), value.into());
-        Ok(fs::write(path, file.to_string())?)
+    /// Replaces the configuration file, filling in the placeholders.
+    pub(crate) fn configure(&self, template: &str) -> anyhow::Result<()> {
+        Ok(fs::write(self.config_path()?, fill(template, &self.values))?)
     }
 
-    /// Sets the port and the template of the configuration, for the processes that it starts from now on.
-    pub(crate) fn configure(&mut self, port: u16, template: &str) -> anyhow::Result<()> {
+    pub(crate) fn config(&self) -> anyhow::Result<String> {
+        Ok(fs::read_to_string(self.config_path()?)?)
+    }
+
+    fn config_path(&self) -> anyhow::Result<PathBuf> {
         let config = self.installed.engine.config.as_ref().context("the engine has no [config]")?;
+        Ok(self.dir().join(&config.name))
+    }
+
+    /// Takes effect with the next [`Self::configure`].
+    pub(crate) fn set_port(&mut self, port: u16) {
         self.port = port;
         self.values.retain(|(name, _)| *name != "port");
         self.values.push(("port", port.to_string()));
-        Ok(fs::write(self.dir().join(&config.name), fill(template, &self.values))?)
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -254,20 +219,6 @@ impl<'a> Instance<'a> {
             }
             std::thread::sleep(RETRY_INTERVAL);
         }
-    }
-
-    /// Lets the relay do the work that an import leaves to it, such as building a search index, so
-    /// that no measurement shares the cores with it.
-    pub(crate) fn settle(&self) -> anyhow::Result<()> {
-        // Such a store was filled through the running relay.
-        if self.installed.engine.import.is_empty() {
-            return Ok(());
-        }
-        let mut relay = self.start()?;
-        // A relay that is never idle is measured as it is.
-        idle::wait(self, &mut relay, &mut Samples::default())?;
-        relay.stop();
-        Ok(())
     }
 
     /// The body of the running relay's answer to a `GET`.
@@ -316,6 +267,26 @@ impl<'a> Instance<'a> {
         self.spawn("export", command, &values, Stdio::null(), stdout)
     }
 
+    /// Starts the engine's sync command against the relay at `url`, with `flags` added.
+    pub(crate) fn sync(
+        &self,
+        mechanism: Mechanism,
+        url: &str,
+        direction: &str,
+        flags: &[String],
+    ) -> anyhow::Result<Process> {
+        let engine = &self.installed.engine;
+        let sync = engine.sync_command(mechanism);
+        let sync = sync.with_context(|| format!("{} has no such sync command", engine.name))?;
+        let mut values = vec![("url", url.to_owned()), ("direction", direction.to_owned())];
+        if let Some(program) = &sync.program {
+            let program = find_program(program).map_err(anyhow::Error::msg)?;
+            values.push(("bin", program.to_string_lossy().into_owned()));
+        }
+        let command = [&sync.command, flags].concat();
+        self.spawn("sync command", &command, &values, Stdio::null(), Stdio::null())
+    }
+
     /// Starts a command with the placeholders filled, first from `values`.
     pub fn spawn(
         &self,
@@ -334,7 +305,7 @@ pub(crate) fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {
     files_in(dir)?.iter().map(|file| Ok(file.metadata()?.blocks() * 512)).sum()
 }
 
-fn files_in(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
+pub(crate) fn files_in(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
         match entry?.path() {

@@ -1,11 +1,11 @@
-//! Stores that outlive a run (`--stores`), since a relay may take minutes to import a corpus.
+//! Stores that are filled once, since an import may take minutes. With `--stores`, they outlive the run.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::bench::Corpus;
+use crate::corpus::Corpus;
 use crate::engine::Installed;
 
 /// The folder of one relay's store for one corpus.
@@ -43,24 +43,22 @@ impl KeptStore {
         self.folder.join("store")
     }
 
-    /// Whether the same program has filled it, with the same configuration and events.
-    pub(crate) fn is_current(&self) -> bool {
-        fs::read_to_string(self.origin_file()).is_ok_and(|origin| origin == self.origin)
-    }
-
-    pub(crate) fn clear(&self) -> anyhow::Result<()> {
+    /// Empties the store and calls `fill`, unless the same program has already filled it with the same
+    /// configuration and events.
+    pub(crate) fn fill_once(
+        &self,
+        fill: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let origin_file = self.folder.join("origin.txt");
+        if fs::read_to_string(&origin_file).is_ok_and(|origin| origin == self.origin) {
+            return Ok(());
+        }
         let failure = || format!("cannot make an empty store in {}", self.folder.display());
         if self.folder.exists() {
             fs::remove_dir_all(&self.folder).with_context(failure)?;
         }
-        fs::create_dir_all(self.store()).with_context(failure)
-    }
-
-    pub(crate) fn mark_current(&self) -> anyhow::Result<()> {
-        Ok(fs::write(self.origin_file(), &self.origin)?)
-    }
-
-    fn origin_file(&self) -> PathBuf {
-        self.folder.join("origin.txt")
+        fs::create_dir_all(self.store()).with_context(failure)?;
+        fill()?;
+        Ok(fs::write(origin_file, &self.origin)?)
     }
 }

@@ -7,13 +7,21 @@
 // Processes are measured through `/proc`.
 #![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]
+#![allow(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "progress and results are for the user"
+)]
 
 pub mod aging;
+mod args;
 pub mod bench;
 pub mod cli;
+mod client;
 pub mod cmp;
 pub mod collect;
 pub mod collect_clients;
+mod corpus;
 mod disk;
 mod dump;
 pub mod engine;
@@ -27,15 +35,16 @@ pub mod line;
 pub mod load;
 mod locked;
 pub mod members;
+mod outcome;
 pub mod plot;
 pub mod process;
 mod program;
 pub mod report;
 pub mod results;
-mod rig;
 pub mod run;
 pub mod scenario;
-mod strfry;
+mod schedule;
+mod standalone;
 pub mod sync;
 pub mod table;
 pub mod transfer;

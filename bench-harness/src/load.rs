@@ -5,14 +5,15 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail};
 use zeolite_loadgen::report::{Report, Status};
 
-use crate::bench::{Bench, Corpus, WHOLE};
+use crate::bench::Bench;
+use crate::corpus::{Corpus, WHOLE};
 use crate::engine::{Installed, fill_words};
 use crate::generator;
-use crate::idle::Work;
+use crate::idle::{self, Work};
 use crate::instance::Instance;
 use crate::locked::MemoryLock;
+pub use crate::outcome::{Outcome, error_row};
 use crate::process::Samples;
-use crate::results::{CorpusId, Usage};
 use crate::scenario::{CorpusChoice, Run, Scenario};
 
 /// For a relay that has closed its sockets to end.
@@ -20,15 +21,6 @@ const DEATH_MAX: Duration = Duration::from_millis(500);
 
 /// A share of a small store would not be enough to start a relay.
 const MEMORY_BYTES_MIN: u64 = 128 << 20;
-
-/// The rows of one measurement.
-#[derive(Debug, Default)]
-pub struct Outcome {
-    pub rows: Vec<(Report, Option<Usage>)>,
-    /// The end of the relay's standard error.
-    pub stderr: Option<String>,
-    pub corpus: Option<CorpusId>,
-}
 
 pub fn run<'a>(
     bench: &mut Bench<'a>,
@@ -39,7 +31,7 @@ pub fn run<'a>(
     let corpus = bench.corpus(scenario)?;
     let instance = match corpus.as_ref().zip(scenario.corpus.as_ref()) {
         Some((corpus, choice)) => prepare(bench, installed, corpus, choice)?,
-        None => bench.instance(&bench.launcher, installed)?,
+        None => bench.empty(installed)?,
     };
     let mut words = run.load.split_whitespace();
     let is_public = words.any(|word| installed.engine.public_cases.iter().any(|case| case == word));
@@ -134,14 +126,14 @@ fn prepare<'a>(
         bench.reading_instance(installed, corpus, cache)?
     } else if choice.memory_percent.is_some() {
         let instance = bench.fill(installed, corpus, &WHOLE)?;
-        instance.settle()?;
+        idle::settle(&instance)?;
         instance
     } else if choice.import && choice.unsettled {
         bench.fill(installed, corpus, &WHOLE)?
     } else if choice.import {
         bench.filled_instance(installed, corpus, WHOLE)?
     } else {
-        bench.instance(&bench.launcher, installed)?
+        bench.empty(installed)?
     };
     if let Some(percent) = choice.memory_percent {
         instance.limit_memory(memory_bytes(&instance, percent)?)?;
@@ -152,10 +144,4 @@ fn prepare<'a>(
 /// The memory limit for an instance: a share of its store's size.
 pub(crate) fn memory_bytes(instance: &Instance<'_>, percent: u64) -> anyhow::Result<u64> {
     Ok(MEMORY_BYTES_MIN.max(instance.store_bytes()? * percent / 100))
-}
-
-/// A row that says why there are no others.
-pub fn error_row(error: &anyhow::Error) -> Report {
-    let error = Some(format!("{error:#}"));
-    Report { case: "all".to_owned(), status: Status::Error, error, ..Report::default() }
 }

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use clap::Args;
 use rand::seq::IndexedRandom;
 use serde_json::Value;
 use zeolite_loadgen::Target;
@@ -15,12 +16,12 @@ use zeolite_loadgen::corpus::{Author, SEED};
 use zeolite_loadgen::cpu::CpuWatch;
 use zeolite_loadgen::members::{self as clients, EventId, MemberList, Notice, PubKey};
 
-use crate::bench::progress_bar;
-use crate::cli::MembersArgs;
+use crate::bench::{Bench, progress_bar};
+use crate::client::{SILENCE, percentile_ms};
 use crate::instance::Instance;
-use crate::process::{Launcher, Process};
-use crate::results::number;
-use crate::rig::{Rig, finish};
+use crate::process::Process;
+use crate::results::{folder_or_default, number};
+use crate::standalone;
 use crate::table::{Row, Table, count};
 
 /// The name of the command, of its files in a results folder, and of its place on the page.
@@ -41,8 +42,6 @@ const FILL_SOCKETS: usize = 100;
 /// The cost with many members may be so many times that with few.
 const RATIO_MAX: f64 = 2.0;
 
-const SILENCE: Duration = Duration::from_secs(120);
-
 const LIST_POLL_PERIOD: Duration = Duration::from_millis(100);
 
 const CODE: &str = "code-of-the-benchmark";
@@ -60,27 +59,32 @@ query.default_limit = "unlimited"
 query.max_limit = "unlimited"
 "#;
 
+const MEMBERS_EXAMPLES: &str = "\
+Examples:
+  zeolite-bench members                     about 2 minutes on two cores
+  zeolite-bench members 5000 --rounds 4     a short trial
+
+The exit code is 1 if an answer is wrong or a signed list is too large. A missed target of time only says MISSED.";
+
+#[derive(Args, Debug)]
+#[command(after_help = MEMBERS_EXAMPLES)]
+pub struct MembersArgs {
+    /// Members of the large relay; the small one has 100
+    #[arg(value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
+    pub members: u32,
+    /// Turns of each relay, with 200 logins and 50 joins in each
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub rounds: u32,
+    /// Folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
 /// What one kind of request has cost in all turns.
 #[derive(Default)]
 struct Cost {
     times: Vec<Duration>,
     cpu: Duration,
-}
-
-impl Cost {
-    fn add(&mut self, times: Vec<Duration>, cpu: Duration) {
-        self.times.extend(times);
-        self.times.sort();
-        self.cpu += cpu;
-    }
-
-    fn percentile(&self, percent: usize) -> Duration {
-        self.times[self.times.len() * percent / 100]
-    }
-
-    fn cpu_each(&self) -> Duration {
-        self.cpu.div_f64(self.times.len() as f64)
-    }
 }
 
 /// The process comes before its directory, so that it is dropped first.
@@ -99,24 +103,21 @@ struct PrivateRelay<'a> {
 
 impl<'a> PrivateRelay<'a> {
     /// Starts a relay, and lets the members join.
-    fn fill(rig: &'a Rig, members: &'a [Author]) -> anyhow::Result<Self> {
-        let mut instance = rig.instance(&rig.zeolite)?;
-        instance.configure(instance.address().port(), CONFIG)?;
+    fn fill(bench: &Bench<'_>, members: &'a [Author]) -> anyhow::Result<Self> {
+        let instance = bench.zeolite()?;
+        instance.configure(CONFIG)?;
         let process = instance.start()?;
-        let invite = ["{bin}", "--config", "{config}", "admin", "createclaim", CODE];
-        let invite = invite.map(str::to_owned);
-        let mut command = instance.spawn("admin", &invite, &[], Stdio::null(), Stdio::null())?;
-        command.finish(Instant::now(), SILENCE, || {})?;
+        instance.command(&format!("admin createclaim {CODE}"), Stdio::null())?.complete()?;
 
         let target = Target::new(&instance.url(), None, SILENCE)?;
         let steps = members.chunks(FILL_STEP);
         let progress = progress_bar(2 * steps.len())?;
         for step in progress.wrap_iter(steps.clone()) {
-            ensure!(!rig.launcher.is_interrupted(), "interrupted");
+            ensure!(!bench.launcher.is_interrupted(), "interrupted");
             clients::join(&target, step, CODE, FILL_SOCKETS)?;
         }
         for step in progress.wrap_iter(steps) {
-            ensure!(!rig.launcher.is_interrupted(), "interrupted");
+            ensure!(!bench.launcher.is_interrupted(), "interrupted");
             clients::await_notices(&target, &members[0], Notice::Joined, step)?;
         }
         progress.finish_and_clear();
@@ -138,12 +139,12 @@ impl<'a> PrivateRelay<'a> {
         let readers: Vec<&Author> =
             (0..LOGINS_PER_TURN).filter_map(|_| self.members.choose(&mut rng)).collect();
         let watch = CpuWatch::start(self.process.id())?;
-        let times = clients::read(&self.target, &readers, self.note)?;
-        self.logins.add(times, watch.elapsed()?);
+        self.logins.times.extend(clients::read(&self.target, &readers, self.note)?);
+        self.logins.cpu += watch.elapsed()?;
 
         let watch = CpuWatch::start(self.process.id())?;
-        let times = clients::join(&self.target, guests, CODE, 1)?;
-        self.joins.add(times, watch.elapsed()?);
+        self.joins.times.extend(clients::join(&self.target, guests, CODE, 1)?);
+        self.joins.cpu += watch.elapsed()?;
         clients::await_notices(&self.target, &self.members[0], Notice::Joined, guests)?;
         self.signed_joins_cpu += watch.elapsed()?;
 
@@ -189,23 +190,20 @@ impl<'a> PrivateRelay<'a> {
 }
 
 pub fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
-    let launcher = Launcher::new()?;
-    finish(&launcher, measure(&launcher, args))
+    standalone::run(NAME, &folder_or_default(args.out.as_deref()), |bench| measure(bench, args))
 }
 
-/// Gives the table, and the path of its report.
-pub(crate) fn measure(launcher: &Launcher, args: &MembersArgs) -> anyhow::Result<(Table, PathBuf)> {
-    let rig = Rig::new(launcher, &[], args.out.as_deref())?;
+fn measure(bench: &Bench<'_>, args: &MembersArgs) -> anyhow::Result<Table> {
     let many = args.members as usize;
     let rounds = args.rounds as usize;
     let people = Author::many(SEED, many + rounds * JOINS_PER_TURN);
     let (members, guests) = people.split_at(many);
     let mut relays =
-        [PrivateRelay::fill(&rig, &members[..FEW])?, PrivateRelay::fill(&rig, members)?];
+        [PrivateRelay::fill(bench, &members[..FEW])?, PrivateRelay::fill(bench, members)?];
 
     let progress = progress_bar(rounds)?;
     for (round, guests) in progress.wrap_iter(guests.chunks(JOINS_PER_TURN)).enumerate() {
-        ensure!(!launcher.is_interrupted(), "interrupted");
+        ensure!(!bench.launcher.is_interrupted(), "interrupted");
         for relay in [round % 2, (round + 1) % 2] {
             relays[relay].take_turn(guests)?;
         }
@@ -218,14 +216,13 @@ pub(crate) fn measure(launcher: &Launcher, args: &MembersArgs) -> anyhow::Result
         count(many),
         count(rounds * LOGINS_PER_TURN),
         count(guests.len()),
-        rig.circumstances()?,
+        bench.circumstances()?,
     );
     table.rows = cost_rows(&relays);
     table.rows.extend(list_rows(&relays)?);
     table.page_columns =
         vec![format!("{FEW} members"), format!("{} members", count(many)), "ratio".to_owned()];
-    let report = table.write(&rig.out, NAME)?;
-    Ok((table, report))
+    Ok(table)
 }
 
 fn list_rows([small, large]: &[PrivateRelay<'_>; 2]) -> anyhow::Result<[Row; 2]> {
@@ -240,8 +237,8 @@ fn list_rows([small, large]: &[PrivateRelay<'_>; 2]) -> anyhow::Result<[Row; 2]>
 }
 
 fn cost_rows(relays: &[PrivateRelay<'_>; 2]) -> Vec<Row> {
-    let row = |measure: &str, cost: fn(&PrivateRelay<'_>) -> Duration| {
-        let [few_ms, many_ms] = relays.each_ref().map(|relay| cost(relay).as_secs_f64() * 1e3);
+    let row = |measure: &str, cost_ms: &dyn Fn(&PrivateRelay<'_>) -> f64| {
+        let [few_ms, many_ms] = relays.each_ref().map(cost_ms);
         let ratio = many_ms / few_ms;
         let result = format!("{ratio:.2}: {} ms to {} ms", number(many_ms, 3), number(few_ms, 3));
         let cells = [number(few_ms, 3), number(many_ms, 3), number(ratio, 2)];
@@ -249,15 +246,14 @@ fn cost_rows(relays: &[PrivateRelay<'_>; 2]) -> Vec<Row> {
             .aiming_at(format!("at most {RATIO_MAX}"), ratio <= RATIO_MAX)
             .shown_in_columns(format!("{measure}, ms"), cells)
     };
+    let each_ms = |cpu: Duration, cost: &Cost| cpu.as_secs_f64() * 1e3 / cost.times.len() as f64;
     vec![
-        row("login, median", |relay| relay.logins.percentile(50)),
-        row("login, p99", |relay| relay.logins.percentile(99)),
-        row("login, relay CPU", |relay| relay.logins.cpu_each()),
-        row("join, median", |relay| relay.joins.percentile(50)),
-        row("join, p99", |relay| relay.joins.percentile(99)),
-        row("join, relay CPU", |relay| relay.joins.cpu_each()),
-        row("join and signing, relay CPU", |relay| {
-            relay.signed_joins_cpu.div_f64(relay.joins.times.len() as f64)
-        }),
+        row("login, median", &|relay| percentile_ms(&relay.logins.times, 50)),
+        row("login, p99", &|relay| percentile_ms(&relay.logins.times, 99)),
+        row("login, relay CPU", &|relay| each_ms(relay.logins.cpu, &relay.logins)),
+        row("join, median", &|relay| percentile_ms(&relay.joins.times, 50)),
+        row("join, p99", &|relay| percentile_ms(&relay.joins.times, 99)),
+        row("join, relay CPU", &|relay| each_ms(relay.joins.cpu, &relay.joins)),
+        row("join and signing, relay CPU", &|relay| each_ms(relay.signed_joins_cpu, &relay.joins)),
     ]
 }

@@ -34,6 +34,12 @@ const ENVIRONMENT: [&str; 6] = ["PATH", "HOME", "LANG", "LC_ALL", "TMPDIR", "LD_
 /// Between two samples. One takes about 50 us.
 const SAMPLE_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
+/// For a command that prepares a measurement. The slowest known relay takes ten minutes to import a
+/// million events.
+pub(crate) const COMMAND_MAX: Duration = Duration::from_secs(3600);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// For a relay that was asked to stop. One with a full cache takes its time.
 const STOP_MAX: Duration = Duration::from_secs(30);
 
@@ -188,6 +194,30 @@ impl Process {
         Ok((seconds, samples.usage(0, u64::MAX).unwrap_or_default()))
     }
 
+    /// Waits for an untimed command that must succeed.
+    pub(crate) fn complete(mut self) -> anyhow::Result<()> {
+        self.finish(Instant::now(), COMMAND_MAX, || {}).map(drop)
+    }
+
+    /// Returns false if the command is still running after `time`, and an error if it has failed.
+    pub(crate) fn succeeds_within(&mut self, time: Duration) -> anyhow::Result<bool> {
+        let start = Instant::now();
+        loop {
+            ensure!(!self.launcher.is_interrupted(), "interrupted");
+            if let Some(status) = self.exit_status() {
+                ensure!(
+                    status.success(),
+                    "the {} failed: {status}\n{}",
+                    self.name,
+                    self.last_words()
+                );
+                return Ok(true);
+            }
+            let Some(left) = time.checked_sub(start.elapsed()) else { return Ok(false) };
+            thread::sleep(left.min(POLL_INTERVAL));
+        }
+    }
+
     /// SIGKILL, as in a crash.
     pub fn kill(&mut self) {
         // An error means that nothing is left to kill.
@@ -286,7 +316,7 @@ impl Samples {
     }
 }
 
-fn sample(pid: u32) -> anyhow::Result<Sample> {
+pub(crate) fn sample(pid: u32) -> anyhow::Result<Sample> {
     let process = procfs::process::Process::new(i32::try_from(pid)?)?;
     let stat = process.stat()?;
     Ok(Sample {

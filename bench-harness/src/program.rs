@@ -1,12 +1,12 @@
 //! The commands of the program.
-#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches};
 
-use crate::cli::{Cli, Command, SyncSetup};
+use crate::cli::{Cli, Command};
+use crate::sync::options::SyncSetup;
 use crate::{
     cmp, collect, engine, figures, generator, members, process, report, results, run, scenario,
 };

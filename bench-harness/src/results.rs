@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Context;
@@ -73,6 +73,19 @@ pub struct Machine {
 }
 
 impl Machine {
+    /// When and where something was measured, as a sentence.
+    pub(crate) fn measured_on(&self, date: &str) -> String {
+        let Machine { cores, processor, kernel, file_system, .. } = self;
+        let date = date.split('T').next().unwrap_or_default();
+        let commit = self.commit.as_deref().unwrap_or("unknown");
+        let mut details = self.vector.clone();
+        details.push(format!("{} GiB, {kernel}, {file_system}", self.memory_bytes >> 30));
+        let details = details.join(", ");
+        format!(
+            "Measured on {date} at commit {commit}, on {cores} cores of {processor} ({details})."
+        )
+    }
+
     pub fn describe(stores: &Path) -> anyhow::Result<Self> {
         let processor = CpuInfo::current()?;
         let flags = processor.flags(0).unwrap_or_default();
@@ -211,7 +224,7 @@ impl Results {
 #[derive(Debug)]
 pub struct Folder {
     rows: File,
-    info: std::path::PathBuf,
+    info: PathBuf,
 }
 
 impl Folder {
@@ -267,6 +280,11 @@ impl Spread {
 pub(crate) fn date_and_time() -> String {
     let now = OffsetDateTime::now_utc();
     format!("{}T{:02}-{:02}-{:02}", now.date(), now.hour(), now.minute(), now.second())
+}
+
+/// The folder that `--out` names, or else a new one.
+pub(crate) fn folder_or_default(out: Option<&Path>) -> PathBuf {
+    out.map_or_else(|| Path::new("results").join(date_and_time()), Path::to_owned)
 }
 
 /// Whole numbers have their thousands apart.

@@ -1,11 +1,11 @@
 //! Scenarios as data: what runs on which events, and how the results are shown.
 
+use std::fs;
 use std::path::PathBuf;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use clap::ValueEnum;
 use serde::Deserialize;
-
-use crate::engine::{Mechanism, load_all};
 
 /// In the order of the report.
 const BUILT_IN: &[&str] = &[
@@ -44,8 +44,13 @@ const BUILT_IN: &[&str] = &[
     include_str!("../scenarios/soak.toml"),
 ];
 
+/// The scenario whose store has been turned over by its size limit, instead of imported.
+pub(crate) const AGED: &str = "disk-aged";
+
+pub(crate) const GROWTH: &str = "growth";
+
 /// Scenarios that use zeolite's own commands and settings.
-pub(crate) const ZEOLITE_ONLY: &[&str] = &[crate::growth::NAME, crate::disk::AGED, "disk-beside"];
+pub(crate) const ZEOLITE_ONLY: &[&str] = &[GROWTH, AGED, "disk-beside"];
 
 /// Everything, but not the short runs.
 pub const ALL: &str = "all";
@@ -105,6 +110,18 @@ pub enum Kind {
     Transfer,
     /// One relay mirrors another, in all pairs.
     Sync,
+}
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Mechanism {
+    /// NIP-77: compare sets, then fetch what is missing
+    #[default]
+    Negentropy,
+    /// Page after page of REQ with `until`
+    Paged,
+    /// What the sink does by default
+    Auto,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -263,4 +280,18 @@ impl Scenario {
 
 pub fn load(files: &[PathBuf]) -> anyhow::Result<Vec<Scenario>> {
     load_all(BUILT_IN, files, Scenario::parse)
+}
+
+pub(crate) fn load_all<T>(
+    built_in: &[&str],
+    files: &[PathBuf],
+    parse: fn(&str) -> anyhow::Result<T>,
+) -> anyhow::Result<Vec<T>> {
+    let mut all = built_in.iter().map(|text| parse(text)).collect::<anyhow::Result<Vec<T>>>()?;
+    for file in files {
+        let name = file.display();
+        let text = fs::read_to_string(file).with_context(|| format!("cannot read {name}"))?;
+        all.push(parse(&text).with_context(|| format!("{name} is not valid"))?);
+    }
+    Ok(all)
 }

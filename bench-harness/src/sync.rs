@@ -2,25 +2,26 @@
 //! The transferred events are read from exports of the stores.
 
 mod arrivals;
+pub(crate) mod options;
 pub(crate) mod stall;
 
-use std::process::Stdio;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use zeolite_loadgen::corpus::Stored;
-use zeolite_loadgen::report::{Check, Report, Status};
-use zeolite_loadgen::world;
+use zeolite_loadgen::report::Report;
+use zeolite_loadgen::world::{self, short_id};
 
+use self::options::{Direction, SyncOptions, SyncSetup};
 use self::stall::StallWatch;
-use crate::bench::{Bench, Corpus, Ids, Part, WHOLE, export_ids, short_id};
-use crate::cli::{Direction, SyncOptions, SyncSetup};
-use crate::engine::{Installed, find_program};
+use crate::bench::Bench;
+use crate::corpus::{Corpus, Ids, Part, WHOLE, export_ids};
+use crate::engine::Installed;
 use crate::idle::Work;
 use crate::instance::Instance;
 use crate::line::Line;
-use crate::load::{Outcome, error_row};
+use crate::outcome::{Outcome, add_check, error_row, row};
 use crate::process::Samples;
 use crate::results::Usage;
 use crate::scenario::Scenario;
@@ -174,13 +175,13 @@ fn withheld(instance: &Instance<'_>, corpus: &Corpus) -> anyhow::Result<Ids> {
     for event in Stored::open(&corpus.path)? {
         let event = event?;
         if PRIVATE_KINDS.contains(&event.kind().0) {
-            withheld.insert(short_id(&event.id().to_string())?);
+            withheld.insert(short_id(event.id()));
             private.push(event);
         }
     }
     let relay = instance.start()?;
     for id in world::served(instance.address(), &private)? {
-        withheld.remove(&short_id(&id.to_string())?);
+        withheld.remove(&short_id(id));
     }
     relay.stop();
     Ok(withheld)
@@ -243,22 +244,10 @@ impl Pair<'_> {
         let options = &self.setup.options;
         let (local, remote) =
             by_role(options.direction, &self.source.instance, &self.sink.instance);
-        let name = local.installed.name();
-        let sync = local.installed.engine.sync_command(options.mechanism);
-        let sync = sync.with_context(|| format!("{name} has no such sync command"))?;
-        let program = match &sync.program {
-            Some(program) => find_program(program).map_err(anyhow::Error::msg)?,
-            None => local.installed.program.clone(),
-        };
         let address = self.line.as_ref().map_or(remote.address(), Line::address);
-        let values = [
-            ("bin", program.to_string_lossy().into_owned()),
-            ("url", format!("ws://{address}")),
-            ("direction", direction_name(options)),
-        ];
+        let url = format!("ws://{address}");
         let start = Instant::now();
-        let mut command =
-            local.spawn("sync command", &sync.command, &values, Stdio::null(), Stdio::null())?;
+        let mut command = local.sync(options.mechanism, &url, &direction_name(options), &[])?;
         let time_max = Duration::from_secs(self.scenario.timeout_s);
         let mut stall =
             StallWatch::new(vec![command.id(), relay_pid], self.line.as_ref(), time_max);
@@ -334,20 +323,17 @@ impl Moved {
             let ids: Vec<String> = named.map(|id| format!("{id:032x}")).collect();
             warnings.push(format!("ids of lacking events begin with {}", ids.join(", ")));
         }
-        let check = Check {
-            name: "events that the sink accepts and still lacks".to_owned(),
-            expected: "0".to_owned(),
-            found: self.lost.len().to_string(),
-            passed: !self.is_failed,
-        };
-        let status = if check.passed { Status::Passed } else { Status::Failed };
-        let figures = figures.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
-        Report { status, figures, checks: vec![check], warnings, ..Report::default() }
+        let mut report = Report { warnings, ..row("", &figures) };
+        let name = "events that the sink accepts and still lacks";
+        add_check(&mut report, name, 0, self.lost.len() as u64, !self.is_failed);
+        report
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use zeolite_loadgen::report::Status;
+
     use super::*;
 
     #[test]

@@ -5,11 +5,13 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use zeolite_loadgen::report::{Check, Report, Status};
+use zeolite_loadgen::report::Report;
 
-use crate::bench::{Bench, read_ids};
+use crate::bench::Bench;
+use crate::corpus::read_ids;
 use crate::engine::Installed;
-use crate::load::Outcome;
+use crate::instance::disk_bytes;
+use crate::outcome::{Outcome, add_check, row};
 use crate::results::Usage;
 use crate::scenario::Scenario;
 
@@ -19,7 +21,7 @@ pub fn run<'a>(
     installed: &'a Installed,
 ) -> anyhow::Result<Outcome> {
     let corpus = bench.corpus(scenario)?.context("the scenario has no corpus")?;
-    let instance = bench.instance(&bench.launcher, installed)?;
+    let instance = bench.empty(installed)?;
     bench.say(format!("{}: {}", scenario.name, installed.name()));
     let time_max = Duration::from_secs(scenario.timeout_s);
     // Each relay finds the corpus cached, also after one that drops its input from the cache.
@@ -32,34 +34,26 @@ pub fn run<'a>(
     let exported = instance.export(&file)?.finish(start, time_max, || {})?;
     let held = read_ids(&file)?.len() as u64;
 
-    let mut import = row("import", corpus.id.events, &imported);
+    let mut import = timed_row("import", corpus.id.events, &imported);
     import.figures.insert("bytes_per_event".to_owned(), store_bytes as f64 / held as f64);
-    if let Some(bytes) = instance.compacted_bytes()? {
+    if let Some(copy) = instance.compacted_copy()? {
+        let bytes = disk_bytes(copy.path())?;
         import.figures.insert("compacted_bytes_per_event".to_owned(), bytes as f64 / held as f64);
     }
-    let mut export = row("export", held, &exported);
+    let mut export = timed_row("export", held, &exported);
     // More than the effective set is allowed: not every relay follows all of the NIPs.
     let passed = held >= corpus.id.effective;
-    export.checks.push(Check {
-        name: "events held, at least".to_owned(),
-        expected: corpus.id.effective.to_string(),
-        found: held.to_string(),
-        passed,
-    });
-    if !passed {
-        export.status = Status::Failed;
-    }
+    add_check(&mut export, "events held, at least", corpus.id.effective, held, passed);
     let rows = vec![(import, Some(imported.1)), (export, Some(exported.1))];
     Ok(Outcome { rows, stderr: None, corpus: Some(corpus.id) })
 }
 
-fn row(case: &str, events: u64, (seconds, usage): &(f64, Usage)) -> Report {
+fn timed_row(case: &str, events: u64, (seconds, usage): &(f64, Usage)) -> Report {
     let figures = [
         ("events", events as f64),
         ("seconds", *seconds),
         ("events_per_s", events as f64 / seconds),
         ("cpu_us_per_event", usage.cpu_s * 1e6 / events as f64),
     ];
-    let figures = figures.map(|(name, value)| (name.to_owned(), value)).into();
-    Report { case: case.to_owned(), figures, ..Report::default() }
+    row(case, &figures)
 }

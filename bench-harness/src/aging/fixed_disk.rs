@@ -10,7 +10,6 @@
 //! just bench-aging --disk /mnt/small --memory-mb 0
 //! ```
 
-use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{ExitCode, Stdio};
@@ -23,9 +22,9 @@ use zeolite_loadgen::Target;
 use zeolite_loadgen::aging::{BLOCK_EVENTS, Source, publish_and_search};
 use zeolite_loadgen::corpus::Author;
 
-use super::{HEADS, PARTS, Relays, SAMPLE_PERIOD, SILENCE, command, stats};
-use crate::collect_clients::metric;
-use crate::rig::Rig;
+use super::{HEADS, PARTS, Relays, SAMPLE_PERIOD};
+use crate::bench::Bench;
+use crate::client::SILENCE;
 
 const DISKS_TAKEN_IN: u64 = 3;
 
@@ -35,7 +34,7 @@ const EVENT_BYTES: u64 = 1_200;
 /// The corpus is long enough for events of half that size.
 const PARTS_MAX: usize = 2 * PARTS;
 
-pub(super) fn run(rig: &Rig, relays: &mut Relays<'_>, disk: &Path) -> anyhow::Result<ExitCode> {
+pub(super) fn run(bench: &Bench<'_>, relays: &Relays, disk: &Path) -> anyhow::Result<ExitCode> {
     let disk = disk.canonicalize().with_context(|| format!("cannot open {}", disk.display()))?;
     ensure!(
         disk.metadata()?.dev() != relays.upstream.dir().metadata()?.dev(),
@@ -53,13 +52,13 @@ pub(super) fn run(rig: &Rig, relays: &mut Relays<'_>, disk: &Path) -> anyhow::Re
     let blocks = ((goal_bytes / EVENT_BYTES) as usize).div_ceil(PARTS * BLOCK_EVENTS);
     let mut source = Source::new(blocks * PARTS_MAX);
     let mut taken_bytes = 0;
-    println!("{}\n\n{HEADS}", rig.circumstances()?);
+    println!("{}\n\n{HEADS}", bench.circumstances()?);
     for part in 1..=PARTS_MAX {
         let (cells, _) =
             relays.measure_part(&mut source, blocks).with_context(|| relay.last_words())?;
         println!("| {} | {cells} | |", part * blocks * BLOCK_EVENTS);
         // The upstream has no limit, so it holds what the relay would hold on an endless disk.
-        taken_bytes = metric(&stats(&relays.upstream)?, "stored.bytes")? as u64;
+        taken_bytes = relays.upstream.stats()?.get("stored.bytes")? as u64;
         if taken_bytes >= goal_bytes {
             break;
         }
@@ -68,8 +67,7 @@ pub(super) fn run(rig: &Rig, relays: &mut Relays<'_>, disk: &Path) -> anyhow::Re
 
     let target = Target::new(&relays.aging.url(), None, SILENCE)?;
     publish_and_search(&target, || await_index(relays)).with_context(|| relay.last_words())?;
-    let metrics = relays.aging.get("/metrics", "text/plain")?;
-    let stored = metric(&metrics, r#"zeolite_events_total{verdict="stored"}"#)?;
+    let stored = relays.aging.metrics()?.get(r#"zeolite_events_total{verdict="stored"}"#)?;
     println!(
         "\nThe disk has {} MB, and init chose a size limit of {limit}. The mirror has brought {} MB, \
          and the relay has stored {stored} events over time. It accepts a new note and finds it by search.",
@@ -80,34 +78,28 @@ pub(super) fn run(rig: &Rig, relays: &mut Relays<'_>, disk: &Path) -> anyhow::Re
 }
 
 /// Adds only the mirror and what a local benchmark needs to the file. Returns its size limit.
-fn init_public(relays: &mut Relays<'_>) -> anyhow::Result<Value> {
-    let aging = &mut relays.aging;
-    let config = aging.installed.engine.config.as_ref().context("the engine has no [config]")?;
-    let path = aging.dir().join(&config.name);
+fn init_public(relays: &Relays) -> anyhow::Result<Value> {
+    let aging = &relays.aging;
     let owner = Author::new(0, 0).pubkey.to_npub();
     // `init` takes the store and the address from the file that it replaces.
     let line = format!("init public --force --domain relay.example --owner {owner}");
-    let mut init = command(aging, &line, Stdio::null(), Stdio::null())?;
-    init.finish(Instant::now(), SILENCE, || {})?;
+    aging.command(&line, Stdio::null())?.complete()?;
 
-    let mirror = format!("[[mirror]]\nurl = '{}'\ntrust = true", relays.upstream.url());
-    let mut file: Table = format!("{}\n{mirror}", fs::read_to_string(path)?).parse()?;
+    let mut file: Table = aging.config()?.parse()?;
     // The benchmark's clients exceed the rates of one user, and read the metrics at the relay's address.
     file.remove("metrics");
-    let clients = file.get_mut("clients").and_then(Value::as_table_mut).context("no [clients]")?;
-    clients.insert("exempt".to_owned(), vec!["127.0.0.1"].into());
-    aging.configure(aging.address().port(), &file.to_string())?;
+    relays.configure(&file.to_string())?;
+    aging.set("clients.exempt", vec!["127.0.0.1"])?;
     let limit = file.get("store").and_then(|store| store.get("events_bytes_max"));
     limit.cloned().context("init public has set no size limit")
 }
 
 /// A search also scans the newest events that the index lacks, so it could hide a stalled index.
-fn await_index(relays: &Relays<'_>) -> anyhow::Result<()> {
+fn await_index(relays: &Relays) -> anyhow::Result<()> {
     let mut least_lag = f64::INFINITY;
     let mut moved = Instant::now();
     loop {
-        let lag =
-            metric(&relays.aging.get("/metrics", "text/plain")?, "zeolite_search_lag_events")?;
+        let lag = relays.aging.metrics()?.get("zeolite_search_lag_events")?;
         if lag == 0.0 {
             return Ok(());
         }
@@ -116,7 +108,7 @@ fn await_index(relays: &Relays<'_>) -> anyhow::Result<()> {
             moved = Instant::now();
         }
         ensure!(moved.elapsed() < SILENCE, "the search index stands still, {lag} events behind");
-        ensure!(!relays.launcher.is_interrupted(), "interrupted");
+        ensure!(!relays.aging.is_interrupted(), "interrupted");
         thread::sleep(SAMPLE_PERIOD);
     }
 }

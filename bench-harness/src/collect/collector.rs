@@ -11,10 +11,11 @@ use procfs::process::FDTarget;
 use serde_json::Value;
 use zeolite_loadgen::world::{INDEXER, PubKey, World};
 
-use crate::bench::{Ids, export_ids};
+use crate::bench::Bench;
+use crate::corpus::{Ids, export_ids};
+use crate::engine::find_program;
 use crate::instance::Instance;
-use crate::process::{Launcher, Process, Samples};
-use crate::rig::Rig;
+use crate::process::{self, Process};
 
 /// For one collection, on a machine that is much slower than usual.
 pub(super) const TIME_MAX: Duration = Duration::from_secs(900);
@@ -24,9 +25,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The file that takes the program's reports, one JSON object a line.
 const REPORTS: &str = "reports.jsonl";
 
-pub(super) struct Collector<'a> {
-    launcher: Launcher,
-    store: Instance<'a>,
+pub(super) struct Collector {
+    store: Instance<'static>,
     command: Vec<String>,
 }
 
@@ -50,26 +50,27 @@ pub(super) struct Finished {
 
 /// A run without `--once`.
 pub(super) struct Following<'a> {
-    collector: &'a Collector<'a>,
+    collector: &'a Collector,
     process: Process,
     peaks: Peaks,
 }
 
-impl<'a> Collector<'a> {
+impl Collector {
     /// An empty store. All settings but those of the world are the program's defaults.
-    pub(super) fn new(rig: &'a Rig, world: &World) -> anyhow::Result<Self> {
-        let mut collector = Self::of(rig, world, world.follower())?;
+    pub(super) fn new(bench: &Bench<'_>, world: &World) -> anyhow::Result<Self> {
+        let mut collector = Self::of(bench, world, world.follower())?;
         collector.command.push("--follows".to_owned());
         Ok(collector)
     }
 
     /// Like [`Self::new`], for one person without their follows.
-    pub(super) fn of(rig: &'a Rig, world: &World, person: PubKey) -> anyhow::Result<Self> {
-        let mut command = vec![rig.mirror.to_string_lossy().into_owned()];
+    pub(super) fn of(bench: &Bench<'_>, world: &World, person: PubKey) -> anyhow::Result<Self> {
+        let mirror = find_program("zeolite-mirror").map_err(anyhow::Error::msg)?;
+        let mut command = vec![mirror.to_string_lossy().into_owned()];
         command.extend(["--people", &person.to_string(), "--allow-private"].map(str::to_owned));
         command
             .extend(["--from", world.url(INDEXER), "--db", "{dir}", "--json"].map(str::to_owned));
-        Ok(Self { launcher: rig.launcher.clone(), store: rig.instance(&rig.zeolite)?, command })
+        Ok(Self { store: bench.zeolite()?, command })
     }
 
     pub(super) fn with_flag(mut self, flag: &str, value: impl ToString) -> Self {
@@ -112,7 +113,7 @@ impl<'a> Collector<'a> {
     }
 
     /// Starts it, and returns when every upstream has had its first turn.
-    pub(super) fn follow(&'a self) -> anyhow::Result<Following<'a>> {
+    pub(super) fn follow(&self) -> anyhow::Result<Following<'_>> {
         let process = self.spawn(&self.command)?;
         let mut following = Following { collector: self, process, peaks: Peaks::default() };
         let is_live = following.watch(TIME_MAX, |report| report["phase"] == "live")?;
@@ -146,7 +147,7 @@ impl Following<'_> {
     ) -> anyhow::Result<bool> {
         let start = Instant::now();
         while start.elapsed() < time_max {
-            ensure!(!self.collector.launcher.is_interrupted(), "interrupted");
+            ensure!(!self.collector.store.is_interrupted(), "interrupted");
             if let Some(status) = self.process.exit_status() {
                 bail!("the collector ended by itself: {status}\n{}", self.process.last_words());
             }
@@ -167,9 +168,7 @@ impl Following<'_> {
 
 impl Peaks {
     fn sample(&mut self, pid: u32) {
-        let mut samples = Samples::default();
-        samples.add(pid);
-        let private_bytes = samples.0.first().map_or(0, |sample| sample.anonymous_bytes);
+        let private_bytes = process::sample(pid).map_or(0, |sample| sample.anonymous_bytes);
         // A process that has just ended has no descriptors to list.
         *self = self.max(Self { private_bytes, sockets: network_sockets(pid).unwrap_or(0) });
     }

@@ -10,7 +10,7 @@ use zeolite_loadgen::world::{
 };
 
 use super::collector::{Collector, Peaks};
-use crate::bench::Ids;
+use crate::corpus::Ids;
 use crate::results::number;
 use crate::table::{Row, Table, count, megabytes};
 
@@ -57,9 +57,9 @@ struct Bytes {
 /// What became of notes that were published while the collector followed.
 pub(super) struct LivePhase {
     pub(super) peaks: Peaks,
-    reachable: usize,
-    stored: usize,
-    copies: Copies,
+    pub(super) is_complete: bool,
+    pub(super) notes: Row,
+    pub(super) copies: Row,
 }
 
 /// The JSON of events that upstreams have sent.
@@ -73,7 +73,7 @@ struct Copies {
 impl Network {
     pub(super) fn first_run(
         &self,
-        collector: &Collector<'_>,
+        collector: &Collector,
         table: &mut Table,
     ) -> anyhow::Result<FirstRun> {
         eprintln!("Collecting from all relays");
@@ -87,12 +87,12 @@ impl Network {
         };
         let by_nip77 = copies(true);
         let by_pages = copies(false);
-        let end = format!("{:.1} s, {}", run.seconds, exit_text(run.is_success));
+        let end = if run.is_success { "complete" } else { "incomplete" };
         table.rows.extend([
             found_row("reachable events found", &judgement)
                 .shown_as("events that can be reached", count(judgement.reachable))
                 .shown_as("of these, missing", count(judgement.missing.len())),
-            Row::new("`--once` from all relays", end)
+            Row::new("`--once` from all relays", format!("{:.1} s, {end}", run.seconds))
                 .requiring("exit code 0", run.is_success)
                 .shown_as("first run with `--once`, seconds", number(run.seconds, 1)),
             Row::new("event bytes from NIP-77 upstreams, to distinct bytes", by_nip77.text())
@@ -124,11 +124,7 @@ impl Network {
         Ok(FirstRun { peaks: run.peaks, bytes: Bytes::of(&traffic) })
     }
 
-    pub(super) fn restart(
-        &self,
-        collector: &Collector<'_>,
-        first: &FirstRun,
-    ) -> anyhow::Result<Row> {
+    pub(super) fn restart(&self, collector: &Collector, first: &FirstRun) -> anyhow::Result<Row> {
         eprintln!("Collecting again");
         let run = collector.run_once()?;
         let again = Bytes::of(&self.meter.take());
@@ -150,10 +146,7 @@ impl Network {
         Ok(row.aiming_at(format!("under {RESTART_PERCENT_MAX} %"), percent < RESTART_PERCENT_MAX))
     }
 
-    pub(super) fn one_more_follow(
-        &mut self,
-        collector: &Collector<'_>,
-    ) -> anyhow::Result<[Row; 2]> {
+    pub(super) fn one_more_follow(&mut self, collector: &Collector) -> anyhow::Result<[Row; 2]> {
         eprintln!("Following one more person");
         let (newcomer, list) = self.world.follow_one_more().context("everybody is followed")?;
         self.publish(std::slice::from_ref(&list))?;
@@ -178,7 +171,7 @@ impl Network {
         ])
     }
 
-    pub(super) fn live_phase(&mut self, collector: &Collector<'_>) -> anyhow::Result<LivePhase> {
+    pub(super) fn live_phase(&mut self, collector: &Collector) -> anyhow::Result<LivePhase> {
         eprintln!("Following live");
         let mut following = collector.follow()?;
         let mut notes = self.world.fresh_notes(LIVE_NOTES);
@@ -192,11 +185,17 @@ impl Network {
         following.watch(LATE_COPIES, |_| false)?;
         let peaks = following.stop();
         let ids = collector.stored()?;
+        let stored = notes.iter().filter(|note| ids.contains(&short_id(note.event.id()))).count();
+        let copies = Copies::of(deliveries(&self.meter.take()), Purpose::Live);
+        let result = format!("{stored} of {}", notes.len());
         Ok(LivePhase {
             peaks,
-            reachable: notes.len(),
-            stored: notes.iter().filter(|note| ids.contains(&short_id(note.event.id()))).count(),
-            copies: Copies::of(deliveries(&self.meter.take()), Purpose::Live),
+            is_complete: stored == notes.len(),
+            notes: Row::new("notes published while it follows, stored", result)
+                .shown_as("live: notes published", count(notes.len()))
+                .shown_as("live: notes stored at once", count(stored)),
+            copies: Row::new("event bytes of live subscriptions, to distinct bytes", copies.text())
+                .shown_as("live: downloads of each note", number(copies.ratio(), 2)),
         })
     }
 
@@ -213,26 +212,6 @@ impl Network {
 
     fn judge(&self, stored: &Ids) -> Judgement {
         self.world.judge(stored, &self.upstreams.keys().copied().collect::<Vec<_>>())
-    }
-}
-
-impl LivePhase {
-    /// The notes that have arrived, and their copies.
-    pub(super) fn rows(&self) -> [Row; 2] {
-        let stored = format!("{} of {}", self.stored, self.reachable);
-        [
-            Row::new("notes published while it follows, stored", stored)
-                .shown_as("live: notes published", count(self.reachable))
-                .shown_as("live: notes stored at once", count(self.stored)),
-            Row::new("event bytes of live subscriptions, to distinct bytes", self.copies.text())
-                .shown_as("live: downloads of each note", number(self.copies.ratio(), 2)),
-        ]
-    }
-
-    /// The same for a world with sockets for all its relays, where no note may wait for a turn.
-    pub(super) fn rows_if_all_are_live(&self) -> [Row; 2] {
-        let [notes, copies] = self.rows();
-        [notes.requiring("all", self.stored == self.reachable), copies]
     }
 }
 
@@ -277,10 +256,6 @@ impl Copies {
 
 fn deliveries(traffic: &BTreeMap<usize, Traffic>) -> impl Iterator<Item = &Delivery> {
     traffic.values().flat_map(|traffic| &traffic.deliveries)
-}
-
-fn exit_text(is_success: bool) -> &'static str {
-    if is_success { "complete" } else { "incomplete" }
 }
 
 /// Whether a store has all reachable events and no others. Prints the first that are wrong.

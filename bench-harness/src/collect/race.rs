@@ -4,19 +4,18 @@
 //! is given the plan, as the fewest filters, and connects to no dead relay. The collector starts from the
 //! follower's key, and finds the other ports closed.
 
-use std::process::Stdio;
 use std::time::Instant;
 
-use anyhow::Context;
 use zeolite_loadgen::world::World;
 
 use super::collector::{Collector, TIME_MAX};
 use super::network::found_row;
 use super::relays::{Quirk, Relays};
-use crate::bench::export_ids;
-use crate::engine::{Installed, Mechanism};
+use crate::bench::Bench;
+use crate::corpus::export_ids;
+use crate::engine::{Installed, STRFRY};
 use crate::results::number;
-use crate::rig::{Rig, STRFRY};
+use crate::scenario::Mechanism;
 use crate::sync::stall::StallWatch;
 use crate::table::{Row, count};
 
@@ -28,22 +27,27 @@ struct PeerRun {
     stored: usize,
 }
 
-pub(super) fn run(rig: &Rig, relays: &mut Relays<'_>, world: &World) -> anyhow::Result<Vec<Row>> {
+pub(super) fn run(
+    bench: &Bench<'_>,
+    engines: &[Installed],
+    relays: &mut Relays<'_>,
+    world: &World,
+) -> anyhow::Result<Vec<Row>> {
     const MEASURE: &str = "time against `strfry sync` from each upstream in turn";
-    let Some(strfry) = rig.other(STRFRY) else {
+    let Some(strfry) = engines.iter().find(|engine| engine.name() == STRFRY) else {
         return Ok(vec![Row::new(MEASURE, "not measured without strfry")]);
     };
     let upstreams = relays.start_directly(&[Quirk::None, Quirk::Private])?;
     eprintln!("Collecting from the {} fast relays with NIP-77", upstreams.len());
     let collect = || {
-        let collector = Collector::new(rig, world)?;
+        let collector = Collector::new(bench, world)?;
         settle_disk();
         anyhow::Ok((collector.run_once()?, collector.stored()?))
     };
     // A run takes seconds, so that one stall of the disk would decide it.
     let mut runs = vec![collect()?];
     eprintln!("The same with strfry");
-    let peer = sync_in_turn(rig, strfry, world, &upstreams)?;
+    let peer = sync_in_turn(bench, strfry, world, &upstreams)?;
     runs.extend([collect()?, collect()?]);
     runs.sort_by(|(one, _), (other, _)| one.seconds.total_cmp(&other.seconds));
     let range = format!("{:.2} to {:.2}", runs[0].0.seconds, runs[2].0.seconds);
@@ -78,30 +82,26 @@ fn settle_disk() {
 
 /// One command for each filter, since NIP-77 compares one at a time, and all into one store.
 fn sync_in_turn(
-    rig: &Rig,
+    bench: &Bench<'_>,
     strfry: &Installed,
     world: &World,
     upstreams: &[usize],
 ) -> anyhow::Result<PeerRun> {
-    let store = rig.instance(strfry)?;
-    let sync = strfry.engine.sync_command(Mechanism::Negentropy).context("strfry cannot sync")?;
+    let store = bench.empty(strfry)?;
     let mut commands = Vec::new();
     for upstream in upstreams {
         let events = world.events_of(*upstream);
         for filter in world.filters(*upstream) {
             // This spares strfry the refusal of gift wraps without a login.
             if events.iter().any(|event| filter.matches(event.view())) {
-                let command = [sync.command.clone(), vec![format!("--filter={filter}")]].concat();
-                commands.push((world.url(*upstream), command));
+                commands.push((world.url(*upstream), [format!("--filter={filter}")]));
             }
         }
     }
     settle_disk();
     let start = Instant::now();
-    for (url, command) in &commands {
-        let values = [("url", (*url).to_owned()), ("direction", "down".to_owned())];
-        let mut sync =
-            store.spawn("sync command", command, &values, Stdio::null(), Stdio::null())?;
+    for (url, flags) in &commands {
+        let mut sync = store.sync(Mechanism::Negentropy, url, "down", flags)?;
         let mut stall = StallWatch::new(vec![sync.id()], None, TIME_MAX);
         sync.finish_checking(start, TIME_MAX, || stall.check())?;
     }

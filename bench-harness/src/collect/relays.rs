@@ -6,23 +6,21 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Write};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use zeolite_loadgen::world::{self, Meter, Port, World};
 
 use super::network::{Network, Upstream};
-use crate::engine::Mechanism;
+use crate::bench::Bench;
+use crate::engine::{self, Installed, STRFRY, ZEOLITE};
 use crate::instance::Instance;
 use crate::line::{Line, LineSpeed};
 use crate::process::Process;
-use crate::rig::{Rig, STRFRY, ZEOLITE};
+use crate::scenario::Mechanism;
 use crate::table::count;
 
 const NOSTR_RS_RELAY: &str = "nostr-rs-relay";
-
-/// The most popular relay of a million events takes a few minutes.
-const IMPORT_MAX: Duration = Duration::from_secs(3600);
 
 /// A make without an import holds only its newest events: nostr-rs-relay takes 3 ms and more for each.
 const PUBLISHED_MAX: usize = 1_000;
@@ -30,11 +28,6 @@ const PUBLISHED_MAX: usize = 1_000;
 /// The line of `just bench-sync-slow`.
 const SLOW: LineSpeed =
     LineSpeed { round_trip: Duration::from_millis(100), bits_per_s: Some(20_000_000) };
-
-/// Tables for zeolite's configuration. A search index would be built while the collector is measured.
-const NO_SEARCH: &str = "[search]\nenabled = false\n";
-const NO_NIP77: &str = "[negentropy]\nenabled = false\n";
-const RATE_LIMIT: &str = "[clients]\nqueries_per_s = 50\nqueries_burst = 100\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Quirk {
@@ -94,7 +87,8 @@ pub(super) struct Relays<'a> {
 impl<'a> Relays<'a> {
     /// Makes a world, fills the relays' stores, and leaves in the world what they serve. None runs afterwards.
     pub(super) fn load(
-        rig: &'a Rig,
+        bench: &Bench<'_>,
+        engines: &'a [Installed],
         sites: &[Site],
         events: usize,
         follows: usize,
@@ -107,7 +101,8 @@ impl<'a> Relays<'a> {
             sites.iter().zip(Port::reserve(sites.len())?).enumerate()
         {
             if quirk != Quirk::Dead {
-                let instance = rig.instance(rig.other(make).unwrap_or(&rig.zeolite))?;
+                let installed = engines.iter().find(|engine| engine.name() == make);
+                let instance = bench.empty(installed.unwrap_or(engine::zeolite()?))?;
                 alive
                     .insert(number, Relay { process: None, line: None, instance, quirk, own_port });
             }
@@ -190,19 +185,20 @@ impl Relay<'_> {
 
     fn finish_loading(
         &mut self,
-        mut import: Option<Process>,
+        import: Option<Process>,
         world: &mut World,
         number: usize,
     ) -> anyhow::Result<()> {
-        if let Some(import) = &mut import {
-            import.finish(Instant::now(), IMPORT_MAX, || {})?;
+        let is_imported = import.is_some();
+        if let Some(import) = import {
+            import.complete()?;
         }
         let address = self.own_port.address();
         // A rate limit changes nothing about what is served, and would refuse these queries.
         let quirk = if self.quirk == Quirk::RateLimited { Quirk::None } else { self.quirk };
         self.start(address.port(), quirk)?;
         let mut events = world.events_of(number);
-        if import.is_none() {
+        if !is_imported {
             events = &events[events.len().saturating_sub(PUBLISHED_MAX)..];
             world::publish(address, events)?;
         }
@@ -220,22 +216,22 @@ impl Relay<'_> {
     }
 
     fn configure(&mut self, port: u16, quirk: Quirk) -> anyhow::Result<()> {
-        let engine = &self.instance.installed.engine;
-        let template = if quirk == Quirk::Private {
-            engine.private_template()
-        } else {
-            engine.config.as_ref().map(|config| config.template.clone())
-        };
-        let mut template = template.context("the engine has no configuration for this")?;
-        if engine.is_zeolite() {
-            template += NO_SEARCH;
-            template += match quirk {
-                Quirk::NoNip77 => NO_NIP77,
-                Quirk::RateLimited => RATE_LIMIT,
-                _ => "",
-            };
+        let instance = &mut self.instance;
+        instance.set_port(port);
+        instance.reset_config()?;
+        if quirk == Quirk::Private {
+            instance.make_kinds_private()?;
         }
-        self.instance.configure(port, &template)
+        if instance.installed.engine.is_zeolite() {
+            // A search index would be built while the collector is measured.
+            instance.set("search.enabled", false)?;
+            instance.set("negentropy.enabled", quirk != Quirk::NoNip77)?;
+            if quirk == Quirk::RateLimited {
+                instance.set("clients.queries_per_s", 50)?;
+                instance.set("clients.queries_burst", 100)?;
+            }
+        }
+        Ok(())
     }
 
     fn start(&mut self, port: u16, quirk: Quirk) -> anyhow::Result<()> {

@@ -1,20 +1,42 @@
 //! The collector against thousands of simulated upstreams, for its memory and its sockets.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
+use clap::Args;
 use zeolite_loadgen::world::{Behaviour, Meter, Port, SimulatedRelay, World};
 
+use super::EVENTS_PER_AUTHOR;
 use super::collector::Collector;
 use super::network::{Network, Upstream};
-use crate::cli::SimulateCollectArgs;
+use crate::bench::Bench;
 use crate::results::number;
-use crate::rig::Rig;
 use crate::table::{Row, Table, count, megabytes};
 
 const PRIVATE_BYTES_MAX: u64 = 300_000_000;
 
-pub(super) fn run(rig: &Rig, args: &SimulateCollectArgs, events: usize) -> anyhow::Result<Table> {
+#[derive(Args, Debug)]
+pub struct SimulateCollectArgs {
+    /// Upstreams in the authors' lists, of which 46 % are dead; each takes two file descriptors
+    #[arg(long, value_name = "N", default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub upstreams: u32,
+    /// Authors whom one person follows; the corpus has 20 events for each
+    #[arg(long, value_name = "N", default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(5..=5_000))]
+    pub authors: u32,
+    /// The collector's budget of sockets
+    #[arg(long, value_name = "N", default_value_t = 256)]
+    pub sockets: u32,
+    /// How long the collector waits for a silent upstream
+    #[arg(long, value_name = "S", default_value_t = 10)]
+    pub timeout_s: u32,
+    /// Folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
+pub(super) fn run(bench: &Bench<'_>, args: &SimulateCollectArgs) -> anyhow::Result<Table> {
     let SimulateCollectArgs { upstreams, authors, sockets, timeout_s, .. } = *args;
+    let events = authors as usize * EVENTS_PER_AUTHOR;
     eprintln!("Spreading {} events over {} upstreams", count(events), count(upstreams as usize));
     let mut behaviours = vec![Behaviour::GOOD];
     behaviours.extend(Behaviour::mix(upstreams as usize));
@@ -45,14 +67,14 @@ pub(super) fn run(rig: &Rig, args: &SimulateCollectArgs, events: usize) -> anyho
         count(upstreams as usize),
         count(behaviours.len() - network.upstreams.len()),
         count(events),
-        rig.circumstances()?
+        bench.circumstances()?
     );
-    let collector = Collector::new(rig, &network.world)?
+    let collector = Collector::new(bench, &network.world)?
         .with_flag("--sockets", sockets)
         .with_flag("--timeout", timeout_s);
     let first = network.first_run(&collector, &mut table)?;
     let live = network.live_phase(&collector)?;
-    table.rows.extend(live.rows());
+    table.rows.extend([live.notes, live.copies]);
 
     let peaks = first.peaks.max(live.peaks);
     let [once, following] = [first.peaks, live.peaks];

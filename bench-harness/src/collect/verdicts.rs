@@ -2,7 +2,6 @@
 //! strict about filters.
 
 use std::collections::BTreeSet;
-use std::panic::resume_unwind;
 use std::thread;
 
 use anyhow::Context;
@@ -14,8 +13,8 @@ use zeolite_loadgen::world::{
 use super::EVENTS_PER_AUTHOR;
 use super::collector::{Collector, Finished};
 use super::network::found_row;
+use crate::bench::Bench;
 use crate::results::number;
-use crate::rig::Rig;
 use crate::table::{Row, count};
 
 const FOLLOWS_MAX: usize = 300;
@@ -63,12 +62,12 @@ struct Stage {
 }
 
 /// `events` is the size of the larger world, which bounds that of this one.
-pub(super) fn run(rig: &Rig, events: usize) -> anyhow::Result<Vec<Row>> {
+pub(super) fn run(bench: &Bench<'_>, events: usize) -> anyhow::Result<Vec<Row>> {
     let stage = Stage::new(FOLLOWS_MAX.min(events / EVENTS_PER_AUTHOR / 2))?;
     let world = &stage.world;
     let among = format!("{} follows on {} mixed relays", world.follows(), stage.sites.len() - 2);
     eprintln!("Collecting {among}");
-    let collector = Collector::new(rig, world)?;
+    let collector = Collector::new(bench, world)?;
     let first = collector.run_once()?;
     let judgement = world.judge(&collector.stored()?, &stage.relays(Profile::serves_all));
     let second = collector.run_once()?;
@@ -80,7 +79,7 @@ pub(super) fn run(rig: &Rig, events: usize) -> anyhow::Result<Vec<Row>> {
             .shown_as("mixed relays: events that can be reached", count(judgement.reachable))
             .shown_as("mixed relays: of these, missing", count(judgement.missing.len())),
         unread_row(&unread, [&first, &second])?,
-        stage.exit_codes(rig, &unread, [&first, &second])?,
+        stage.exit_codes(bench, &unread, [&first, &second])?,
         Row::new("time of the first run", format!("{:.1} s", first.seconds)).only_in_report(),
         Row::new("time from the last stored event to the end", format!("{idle:.1} s"))
             .aiming_at(&aim, idle <= IDLE_SECONDS_MAX)
@@ -108,14 +107,8 @@ impl Stage {
         sites[world.write_relays(world.follower())[0]] = SITES[0];
         let meter = Meter::new()?;
         for (number, (&(behaviour, profile), port)) in sites.iter().zip(&ports).enumerate() {
-            SimulatedRelay::start_as(
-                &meter,
-                number,
-                port,
-                behaviour,
-                profile,
-                world.events_of(number),
-            )?;
+            let held = world.events_of(number);
+            SimulatedRelay::start_as(&meter, number, port, behaviour, profile, held)?;
         }
         Ok(Self { world, sites, _meter: meter, _ports: ports })
     }
@@ -129,7 +122,7 @@ impl Stage {
     /// Beside the follower's two runs, it names other people and relays, of which some can be read.
     fn exit_codes(
         &self,
-        rig: &Rig,
+        bench: &Bench<'_>,
         unread: &BTreeSet<PubKey>,
         runs: [&Finished; 2],
     ) -> anyhow::Result<Row> {
@@ -163,19 +156,20 @@ impl Stage {
             (lost, INDEXER, false),
         ];
         let mut right = runs.iter().filter(|run| run.is_success).count();
-        let is_right = |(person, named, is_success)| -> anyhow::Result<bool> {
-            let collector = Collector::of(rig, world, person)?.with_flag("--inboxes", "none");
-            let run = collector.with_flag("--from", world.url(named)).run_once()?;
-            Ok(run.is_success == is_success)
-        };
         // These runs are not timed, and mostly wait for dead relays.
-        let verdicts = thread::scope(|scope| {
-            let threads = cases.map(|case| scope.spawn(move || is_right(case)));
-            threads.map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)))
-        });
-        for verdict in verdicts {
-            right += usize::from(verdict?);
-        }
+        thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for (person, named, is_success) in cases {
+                let collector = Collector::of(bench, world, person)?.with_flag("--inboxes", "none");
+                let collector = collector.with_flag("--from", world.url(named));
+                threads.push((scope.spawn(move || collector.run_once()), is_success));
+            }
+            for (thread, is_success) in threads {
+                let run = thread.join().expect("collecting does not panic")?;
+                right += usize::from(run.is_success == is_success);
+            }
+            anyhow::Ok(())
+        })?;
         let all = runs.len() + cases.len();
         let failing = cases.iter().filter(|(.., is_success)| !is_success).count();
         let result = format!("{right} of {all}, of which {failing} must fail");

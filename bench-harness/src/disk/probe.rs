@@ -8,7 +8,9 @@ use std::time::Instant;
 use rustix::fs::{Advice, fadvise};
 use zeolite_loadgen::report::Report;
 
+use crate::client::percentile_ms;
 use crate::instance::Instance;
+use crate::outcome::row;
 
 const PAGE_BYTES: u64 = 4_096;
 const RANDOM_READS: u64 = 500;
@@ -31,8 +33,6 @@ pub(super) fn measure(store: &Instance<'_>, memory_bytes: u64) -> anyhow::Result
         file.read_at(&mut [0; PAGE_BYTES as usize], offset)?;
         times.push(start.elapsed());
     }
-    times.sort_unstable();
-    let latency_ms = times[times.len() / 2].as_secs_f64() * 1e3;
 
     store.evict_store()?;
     fadvise(&file, 0, None, Advice::Sequential)?;
@@ -40,9 +40,11 @@ pub(super) fn measure(store: &Instance<'_>, memory_bytes: u64) -> anyhow::Result
     let mut input = BufReader::with_capacity(1 << 20, file.take(SEQUENTIAL_BYTES));
     let megabytes = io::copy(&mut input, &mut io::sink())? as f64 / 1e6;
 
-    let mut row = super::row(super::PROBE, "mb_per_s", megabytes / start.elapsed().as_secs_f64());
-    row.figures.insert("read_ms".to_owned(), latency_ms);
-    row.figures.insert("store_mb".to_owned(), store.store_bytes()? as f64 / 1e6);
-    row.figures.insert("memory_mb".to_owned(), memory_bytes as f64 / 1e6);
-    Ok(row)
+    let figures = [
+        ("mb_per_s", megabytes / start.elapsed().as_secs_f64()),
+        ("read_ms", percentile_ms(&times, 50)),
+        ("store_mb", store.store_bytes()? as f64 / 1e6),
+        ("memory_mb", memory_bytes as f64 / 1e6),
+    ];
+    Ok(row(super::PROBE, &figures))
 }

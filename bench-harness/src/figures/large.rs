@@ -5,7 +5,7 @@ use super::plan::{DISK, DISK_APPS};
 use super::tables::{Measure, Rows, Table, rounded};
 use super::{OURS, headlines};
 use crate::disk::PROBE;
-use crate::growth;
+use crate::scenario::GROWTH;
 
 const RATE: Measure = Measure::more("events/s", "figures.events_per_s");
 const BANDWIDTH: Measure = Measure::more("MB/s", "figures.mb_per_s");
@@ -60,7 +60,7 @@ fn disk(rows: &Rows<'_>) -> anyhow::Result<Table> {
 }
 
 pub(super) fn growth(run: &Run<'_>) -> anyhow::Result<Content> {
-    let rows = run.rows(growth::NAME);
+    let rows = run.rows(GROWTH);
     let measures = [
         Measure::more("events stored", "figures.stored"),
         STORE,

@@ -7,7 +7,7 @@ use super::tables::{Measure, Rows, Table};
 use super::{CORPUS, OURS, RELAYS};
 use crate::locked::LOCKED;
 use crate::report::{Group, groups};
-use crate::results::{Machine, Results};
+use crate::results::Results;
 use crate::scenario::Scenario;
 use crate::{engine, plot};
 
@@ -100,17 +100,6 @@ pub(super) fn render(
     Ok(Rendered { text, headlines: content.headlines, pictures })
 }
 
-/// When and where something was measured, as a sentence.
-pub(super) fn measured(date: &str, machine: &Machine) -> String {
-    let Machine { cores, processor, kernel, file_system, .. } = machine;
-    let date = date.split('T').next().unwrap_or_default();
-    let commit = machine.commit.as_deref().unwrap_or("unknown");
-    let mut details = machine.vector.clone();
-    details.push(format!("{} GiB, {kernel}, {file_system}", machine.memory_bytes >> 30));
-    let details = details.join(", ");
-    format!("Measured on {date} at commit {commit}, on {cores} cores of {processor} ({details}).")
-}
-
 fn circumstances(results: &Results, groups: &[Group<'_>]) -> String {
     let info = &results.info;
     let rows = || groups.iter().flat_map(|group| &group.rows);
@@ -121,7 +110,7 @@ fn circumstances(results: &Results, groups: &[Group<'_>]) -> String {
         Some(false) => " The stores were not locked in memory, but no row read them from disk.",
         None => "",
     };
-    format!("{}\nRelays: {}.{stores}", measured(&info.date, &info.machine), versions.join(", "))
+    format!("{}\nRelays: {}.{stores}", info.machine.measured_on(&info.date), versions.join(", "))
 }
 
 /// Says whether a section's values are medians, given the number of rounds of each of its scenarios.

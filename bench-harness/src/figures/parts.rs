@@ -6,7 +6,6 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
-use super::page::measured;
 use crate::results::{Machine, Results, date_and_time};
 
 /// The placeholder for the date and the machine.
@@ -24,7 +23,7 @@ pub(super) fn measure(folder: &Path, benchmarks: &[&'static str]) -> anyhow::Res
     let status = build.status().context("cannot run cargo")?;
     ensure!(status.success(), "the benchmarks of the parts do not build");
 
-    fs::write(file(folder, MEASURED), measured(&date_and_time(), &Machine::describe(folder)?))?;
+    fs::write(file(folder, MEASURED), Machine::describe(folder)?.measured_on(&date_and_time()))?;
     for name in benchmarks {
         eprintln!("benchmark {name}");
         let mut run = Command::new("cargo");
@@ -52,7 +51,7 @@ pub(super) fn read(
     }
     // A results folder of 0.1.1 describes all of its sections at once.
     let of_folder =
-        |_| Results::read(folder).map(|all| measured(&all.info.date, &all.info.machine));
+        |_| Results::read(folder).map(|all| all.info.machine.measured_on(&all.info.date));
     values.push((MEASURED, fs::read_to_string(file(folder, MEASURED)).or_else(of_folder)?));
     Ok(Some(values))
 }

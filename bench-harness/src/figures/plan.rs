@@ -1,14 +1,18 @@
 //! What is measured for the page: built-in scenarios, at the sizes that the documents quote.
 
 use std::path::Path;
+use std::process::ExitCode;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use super::sections::{Section, Source};
 use super::{large, queries, subscribers, writes};
-use crate::cli::{self, CollectArgs, MembersArgs, SimulateCollectArgs, SyncSetup};
-use crate::growth;
-use crate::scenario::{self, Scenario};
+use crate::args::defaults;
+use crate::collect::simulation::SimulateCollectArgs;
+use crate::collect::{self, CollectArgs};
+use crate::members::{self, MembersArgs};
+use crate::scenario::{self, GROWTH, Scenario};
+use crate::sync::options::SyncSetup;
 
 /// The scenario `sync` over the network link of `just bench-sync-slow`.
 pub(super) const SYNC_SLOW: &str = "sync-slow";
@@ -161,7 +165,7 @@ pub(super) const SECTIONS: &[Section] = &[
     Section {
         name: "growth",
         heading: "Ingest as the store grows",
-        source: Source::Scenarios(&[step(growth::NAME, None, 1)], large::growth),
+        source: Source::Scenarios(&[step(GROWTH, None, 1)], large::growth),
     },
     Section { name: "collecting", heading: "Collecting", source: Source::Collecting },
     Section { name: "members", heading: "Private relay logins and joins", source: Source::Members },
@@ -202,33 +206,26 @@ pub(super) fn sync_options(scenario: &Scenario) -> SyncSetup {
 }
 
 /// `trial_events` replaces the size of the corpus.
-pub(super) fn collect(out: &Path, trial_events: Option<u64>) -> CollectArgs {
-    CollectArgs {
-        events: trial_events.unwrap_or(cli::COLLECT_EVENTS),
-        kills: KILLS / divisor(trial_events),
-        engine: cli::COLLECT_ENGINES.map(str::to_owned).to_vec(),
-        out: Some(out.to_owned()),
+pub(super) fn measure_collecting(
+    out: &Path,
+    trial_events: Option<u64>,
+) -> anyhow::Result<ExitCode> {
+    let mut real = CollectArgs { kills: KILLS, out: Some(out.to_owned()), ..defaults() };
+    let mut simulated = SimulateCollectArgs { out: Some(out.to_owned()), ..defaults() };
+    if let Some(events) = trial_events {
+        real.events = events;
+        real.kills /= TRIAL_DIVISOR;
+        simulated.upstreams /= TRIAL_DIVISOR;
+        simulated.authors /= TRIAL_DIVISOR;
     }
+    ensure!(collect::run(&real)? == ExitCode::SUCCESS, "interrupted");
+    collect::run_simulated(&simulated)
 }
 
-pub(super) fn simulate_collect(out: &Path, trial_events: Option<u64>) -> SimulateCollectArgs {
-    SimulateCollectArgs {
-        upstreams: cli::SIMULATED_UPSTREAMS / divisor(trial_events),
-        authors: cli::SIMULATED_AUTHORS / divisor(trial_events),
-        sockets: cli::SIMULATED_SOCKETS,
-        timeout_s: cli::SIMULATED_TIMEOUT_S,
-        out: Some(out.to_owned()),
+pub(super) fn measure_members(out: &Path, trial_events: Option<u64>) -> anyhow::Result<ExitCode> {
+    let mut args = MembersArgs { out: Some(out.to_owned()), ..defaults() };
+    if trial_events.is_some() {
+        args.members /= TRIAL_DIVISOR;
     }
-}
-
-pub(super) fn members(out: &Path, trial_events: Option<u64>) -> MembersArgs {
-    MembersArgs {
-        members: cli::MEMBERS / divisor(trial_events),
-        rounds: cli::MEMBERS_ROUNDS,
-        out: Some(out.to_owned()),
-    }
-}
-
-fn divisor(trial_events: Option<u64>) -> u32 {
-    if trial_events.is_some() { TRIAL_DIVISOR } else { 1 }
+    members::run(&args)
 }

@@ -5,10 +5,10 @@ use std::path::Path;
 use anyhow::ensure;
 
 use super::plan;
-use crate::cli::CommonArgs;
+use crate::args::CommonArgs;
 use crate::results::{Record, Results};
-use crate::run;
 use crate::scenario::Scenario;
+use crate::schedule;
 
 /// All relays are measured again, in all rounds, and the new rows replace those in the folder.
 pub(super) fn failed_scenarios(
@@ -37,7 +37,7 @@ pub(super) fn failed_scenarios(
     let names: Vec<String> = failed.iter().map(|scenario| scenario.name.clone()).collect();
     let out = tempfile::tempdir_in(folder)?;
     let common = CommonArgs { out: Some(out.path().to_owned()), ..common.clone() };
-    let again = run::measure(&failed, &names, None, &plan::sync_options, &common)?;
+    let again = schedule::run(&failed, &names, None, &plan::sync_options(&failed[0]), &common)?;
     replace(&mut results, Results::read(&again)?)?;
     results.write(folder)
 }

@@ -7,12 +7,11 @@ use anyhow::Context;
 use super::page::{self, MakeContent, Rendered, TEMPLATE};
 use super::plan::{self, Step};
 use super::{SECOND_PEER, headlines, parts, retry};
-use crate::cli::CommonArgs;
-use crate::process::Launcher;
+use crate::args::CommonArgs;
 use crate::results::Results;
 use crate::scenario::{Kind, Scenario};
 use crate::table::Table;
-use crate::{collect, engine, members, report, run};
+use crate::{collect, engine, members, report, schedule};
 
 pub(super) struct Section {
     /// For `--only`, and for its folder in a results folder.
@@ -39,7 +38,6 @@ impl Section {
     /// Writes its results into a results folder. `events` makes it a trial.
     pub(super) fn measure(
         &self,
-        launcher: &Launcher,
         folder: &Path,
         events: Option<u64>,
         common: &CommonArgs,
@@ -50,16 +48,17 @@ impl Section {
                 let names: Vec<String> = scenarios.iter().map(|one| one.name.clone()).collect();
                 let mut common = args_for(&scenarios, common);
                 common.out = Some(folder.join(self.name));
-                let out = run::measure(&scenarios, &names, events, &plan::sync_options, &common)?;
+                let out = schedule::run(
+                    &scenarios,
+                    &names,
+                    events,
+                    &plan::sync_options(&scenarios[0]),
+                    &common,
+                )?;
                 print!("{}", report::write(&out, &scenarios)?);
             }
-            Source::Collecting => {
-                collect::measure(launcher, &plan::collect(folder, events))?;
-                collect::measure_simulated(launcher, &plan::simulate_collect(folder, events))?;
-            }
-            Source::Members => {
-                members::measure(launcher, &plan::members(folder, events))?;
-            }
+            Source::Collecting => _ = plan::measure_collecting(folder, events)?,
+            Source::Members => _ = plan::measure_members(folder, events)?,
             Source::Parts(benchmarks) => parts::measure(folder, benchmarks)?,
         }
         Ok(())

@@ -6,9 +6,9 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
-use zeolite_loadgen::world::publish_new;
+use zeolite_loadgen::world::{publish_new, short_id};
 
-use crate::bench::{Ids, short_id};
+use crate::corpus::Ids;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -25,7 +25,7 @@ pub(super) fn during<T>(
     let mut served = Ids::new();
     for kind in KINDS {
         if let Some(id) = publish(kind)? {
-            served.insert(short_id(&id.to_string())?);
+            served.insert(short_id(id));
         }
         thread::sleep(INTERVAL);
     }

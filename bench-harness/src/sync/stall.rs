@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 
 use crate::line::Line;
-use crate::process::Samples;
+use crate::process::sample;
 
 const WINDOW_MAX: Duration = Duration::from_secs(60);
 
@@ -36,11 +36,7 @@ impl<'a> StallWatch<'a> {
         if self.window_start.elapsed() < self.window {
             return Ok(());
         }
-        let mut samples = Samples::default();
-        for pid in &self.pids {
-            samples.add(*pid);
-        }
-        let cpu_s: f64 = samples.0.iter().map(|sample| sample.cpu_s).sum();
+        let cpu_s: f64 = self.pids.iter().flat_map(|pid| sample(*pid)).map(|now| now.cpu_s).sum();
         let traffic = self.line.map(Line::traffic);
         let bytes = traffic.map_or(0, |traffic| traffic.down_bytes + traffic.up_bytes);
         let seconds = self.window.as_secs_f64();
