@@ -1,6 +1,6 @@
 //! Compares two results folders, and marks changes beyond the noise between rounds.
 
-use crate::report::{Group, groups};
+use crate::groups::{Group, groups};
 use crate::results::{Results, Spread};
 
 /// Medians closer than this are the same: two runs on a quiet machine differ by as much.

@@ -14,7 +14,6 @@ mod parts;
 mod plan;
 mod queries;
 mod readme;
-mod retry;
 mod sections;
 mod subscribers;
 mod tables;
@@ -28,21 +27,15 @@ use anyhow::{Context, ensure};
 use clap::Args;
 
 use self::page::Rendered;
-use self::sections::Section;
+use self::sections::{OFF_PAGE, SECTIONS, Section};
+use self::tables::RELAYS;
 use crate::args::{CommonArgs, defaults, parse_events};
-use crate::engine;
+use crate::engine::{self, STRFRY, ZEOLITE};
 use crate::process::{INTERRUPTED, Launcher};
 use crate::results::folder_or_default;
 
 const DOCS: &str = "docs/benchmarks";
 const README: &str = "README.md";
-const CORPUS: &str = "network-v2";
-
-/// The relay of this project, the one that it is always compared with, and one that may be absent.
-const OURS: &str = "zeolite";
-pub(crate) const PEER: &str = "strfry";
-const SECOND_PEER: &str = "nosfry";
-const RELAYS: [&str; 3] = [OURS, PEER, SECOND_PEER];
 
 const FIGURES_EXAMPLES: &str = "\
 Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 50 GB of
@@ -64,10 +57,11 @@ pub struct FiguresArgs {
     /// Take the rows of this results folder instead of measuring
     #[arg(long, value_name = "DIR", conflicts_with_all = ["events", "out"])]
     pub from: Option<PathBuf>,
-    /// Measure those of its scenarios again that have a failed row
+    /// Measure its failed sections again, and keep their earlier results beside the new ones
     #[arg(long, requires = "from")]
     pub retry: bool,
-    /// Renew only these sections, in this order, and leave the others as they are
+    /// Renew only these sections, in this order, and leave the others as they are.
+    /// `visits` and `first-copy` are not on the page, and only get a report
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = section_names())]
     pub only: Vec<String>,
     /// An alias of `--only collecting`
@@ -79,7 +73,8 @@ pub struct FiguresArgs {
     /// An alias of `--only visits`
     #[arg(long, hide = true)]
     pub only_visits: bool,
-    /// How often each scenario is measured [default: three times for headlines, else once or twice]
+    /// How often each scenario is measured [default: three times for the README, except for strfry
+    /// as the sink of a million events; otherwise once or twice]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub rounds: Option<u32>,
     /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]
@@ -99,19 +94,8 @@ pub struct FiguresArgs {
     pub stores: Option<PathBuf>,
 }
 
-impl FiguresArgs {
-    /// The sections that the flags name.
-    pub(crate) fn sections(&self) -> Vec<&str> {
-        let mut names: Vec<&str> = self.only.iter().map(String::as_str).collect();
-        names.extend(self.only_collecting.then_some("collecting"));
-        names.extend(self.only_members.then_some("members"));
-        names.extend(self.only_visits.then_some("visits"));
-        names
-    }
-}
-
 pub(crate) fn section_names() -> Vec<&'static str> {
-    plan::SECTIONS.iter().map(|section| section.name).collect()
+    SECTIONS.iter().chain(OFF_PAGE).map(|section| section.name).collect()
 }
 
 pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
@@ -123,7 +107,7 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
     let sections = chosen_sections(args)?;
     let is_measuring = args.from.is_none() || args.retry;
     if is_measuring && sections.iter().any(|section| section.needs_peer()) {
-        for name in [OURS, PEER] {
+        for name in [ZEOLITE, STRFRY] {
             engine::require(name).with_context(|| format!("the page needs {name}"))?;
         }
     }
@@ -169,12 +153,16 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
 
 /// Those that are named, in that order. Otherwise all, or all that the folder of `--from` has.
 fn chosen_sections(args: &FiguresArgs) -> anyhow::Result<Vec<&'static Section>> {
-    let find = |name| plan::SECTIONS.iter().find(|section| section.name == name);
-    let named: Vec<&Section> = args.sections().into_iter().filter_map(find).collect();
+    let mut names: Vec<&str> = args.only.iter().map(String::as_str).collect();
+    names.extend(args.only_collecting.then_some("collecting"));
+    names.extend(args.only_members.then_some("members"));
+    names.extend(args.only_visits.then_some("visits"));
+    let find = |name| SECTIONS.iter().chain(OFF_PAGE).find(|section| section.name == name);
+    let named: Vec<&Section> = names.into_iter().filter_map(find).collect();
     if !named.is_empty() {
         return Ok(named);
     }
-    let mut sections: Vec<&Section> = plan::SECTIONS.iter().collect();
+    let mut sections: Vec<&Section> = SECTIONS.iter().collect();
     if let Some(folder) = &args.from {
         sections.retain(|section| !matches!(section.render(folder), Ok(None)));
         ensure!(
@@ -195,7 +183,7 @@ fn write(args: &FiguresArgs, page: &str, section: &Rendered) -> anyhow::Result<(
     fs::write(docs.join(README), page).context("cannot write the page")?;
     println!("Page: {}", docs.join(README).display());
     if args.docs.is_none() {
-        fs::write(README, readme::refresh(&fs::read_to_string(README)?, page))?;
+        fs::write(README, readme::refresh(&fs::read_to_string(README)?, page)?)?;
         println!("The tables of {README} are those of the page.");
     }
     Ok(())

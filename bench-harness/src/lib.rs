@@ -27,6 +27,8 @@ mod dump;
 pub mod engine;
 pub mod figures;
 pub mod generator;
+mod grid;
+mod groups;
 mod growth;
 mod idle;
 pub mod instance;

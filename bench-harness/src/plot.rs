@@ -7,7 +7,7 @@ use plotters::coord::ranged1d::{DefaultFormatting, KeyPointHint, Ranged};
 use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
 
-use crate::report::Group;
+use crate::groups::{Group, distinct};
 use crate::results::number;
 use crate::scenario::{Plot, Shape};
 
@@ -42,12 +42,14 @@ pub fn draw(plot: &Plot, groups: &[&Group<'_>]) -> anyhow::Result<Option<String>
             (lines, [x_label.as_str(), y_label], [true, min > 0.0 && max / min > WIDE])
         }
         Shape::Curve { case, latency } => {
-            let lines = last_rows(groups, case, |row| {
-                let curve = &row.report.latencies.get(latency)?.curve;
+            let line = |group: &&Group<'_>| {
+                let curve = &group.passed().last()?.report.latencies.get(latency)?.curve;
                 let shown = curve.iter().filter(|point| point.share < 1.0 && point.us > 0.0);
                 // One in how many is slower: a logarithmic axis then shows the nines evenly.
-                Some(shown.map(|point| (1.0 / (1.0 - point.share), point.us / 1e3)).collect())
-            });
+                let points = shown.map(|point| (1.0 / (1.0 - point.share), point.us / 1e3));
+                Some((group.engine.to_owned(), points.collect()))
+            };
+            let lines = groups.iter().filter(|group| group.case == case).filter_map(line).collect();
             (lines, ["slowest one in ..", "ms"], [true, true])
         }
     };
@@ -79,17 +81,6 @@ fn against_parameter(groups: &[&Group<'_>], x: &str, y: &str, scale: f64) -> Vec
         }
     }
     lines
-}
-
-/// A line for each engine, from its last round that passed.
-fn last_rows(
-    groups: &[&Group<'_>],
-    case: &str,
-    points: impl Fn(&crate::results::Record) -> Option<Vec<(f64, f64)>>,
-) -> Vec<Line> {
-    let own = groups.iter().filter(|group| group.case == case);
-    own.filter_map(|group| Some((group.engine.to_owned(), points(group.passed().last()?)?)))
-        .collect()
 }
 
 #[derive(Clone)]
@@ -200,7 +191,7 @@ fn bars(
     value: &str,
     label: &str,
 ) -> anyhow::Result<Option<String>> {
-    let measured = groups.iter().filter_map(|group| Some((*group, group.spread(value)?.median)));
+    let measured = groups.iter().filter_map(|group| Some((*group, group.median(value)?)));
     let bars: Vec<(&Group<'_>, f64)> = measured.collect();
     if bars.is_empty() {
         return Ok(None);
@@ -213,7 +204,7 @@ fn bars(
     let marks = bars.iter().enumerate().map(mark).collect();
     let range = bars.len() as f64..0.0;
     let y = Axis { label: String::new(), is_logarithmic: false, range, marks };
-    let engines = engines(groups);
+    let engines = distinct(groups.iter().map(|group| group.engine));
     let height = 120 + BAR_HEIGHT * bars.len() as u32;
     let svg = picture(&plot.title, height, [x, y], &[], |chart| {
         for (at, (group, value)) in bars.iter().enumerate() {
@@ -227,17 +218,6 @@ fn bars(
         Ok(())
     })?;
     Ok(Some(svg))
-}
-
-/// In the order of the first round.
-fn engines<'a>(groups: &[&Group<'a>]) -> Vec<&'a str> {
-    let mut engines = Vec::new();
-    for group in groups {
-        if !engines.contains(&group.engine) {
-            engines.push(group.engine);
-        }
-    }
-    engines
 }
 
 /// A number beside an axis or a bar.

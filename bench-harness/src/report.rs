@@ -9,8 +9,11 @@ use std::{fs, iter};
 
 use anyhow::Context;
 
+use crate::grid::Grid;
+use crate::groups::corpus_of;
+pub use crate::groups::{Group, groups};
 use crate::plot;
-use crate::results::{Record, Results, Spread, number};
+use crate::results::{Record, Results, number};
 use crate::scenario::{Column, Kind, Scenario};
 
 /// Measured columns that the terminal shows, beside optional ones. The report has all.
@@ -18,9 +21,6 @@ const TERMINAL_COLUMNS: usize = 4;
 
 /// Errors that the terminal shows below a summary.
 const TERMINAL_ERRORS: usize = 10;
-
-/// Characters of an error in a table. The row in `rows.jsonl` has all of it.
-const ERROR_CHARS_MAX: usize = 160;
 
 /// Writes the report into the folder that the results are in; gives the text for the terminal.
 pub fn write(dir: &Path, scenarios: &[Scenario]) -> anyhow::Result<String> {
@@ -55,90 +55,6 @@ pub fn rewrite(dir: &Path, scenarios: &[Scenario]) -> anyhow::Result<String> {
     write(dir, scenarios)
 }
 
-/// The rows of one case and one engine, from all rounds.
-#[derive(Debug)]
-pub struct Group<'a> {
-    pub scenario: &'a str,
-    pub case: &'a str,
-    pub engine: &'a str,
-    pub rows: Vec<&'a Record>,
-}
-
-/// All groups, by case, in the order in which they were measured first.
-pub fn groups(rows: &[Record]) -> Vec<Group<'_>> {
-    let mut groups: Vec<Group<'_>> = Vec::new();
-    for row in rows {
-        let (scenario, case) = (row.report.scenario.as_str(), row.report.case.as_str());
-        let engine = row.engine.name.as_str();
-        let is_own = |group: &&mut Group<'_>| {
-            (group.scenario, group.case, group.engine) == (scenario, case, engine)
-        };
-        match groups.iter_mut().find(is_own) {
-            Some(group) => group.rows.push(row),
-            None => {
-                // Behind the last group of its case.
-                let is_case = |group: &Group<'_>| (group.scenario, group.case) == (scenario, case);
-                let at = groups.iter().rposition(is_case).map_or(groups.len(), |at| at + 1);
-                groups.insert(at, Group { scenario, case, engine, rows: vec![row] });
-            }
-        }
-    }
-    groups
-}
-
-impl<'a> Group<'a> {
-    pub fn passed(&self) -> impl Iterator<Item = &'a Record> {
-        self.rows.iter().copied().filter(|row| row.passed())
-    }
-
-    /// A value over the rounds that passed.
-    pub fn spread(&self, path: &str) -> Option<Spread> {
-        Spread::of(self.passed().filter_map(|row| row.value(path)?.as_f64()))
-    }
-
-    /// A value that is no number, such as the name of a thread, from the first round that passed.
-    fn text(&self, path: &str) -> Option<String> {
-        self.passed().find_map(|row| Some(row.value(path)?.as_str()?.to_owned()))
-    }
-
-    pub(crate) fn failure(&self) -> Option<String> {
-        let failures: Vec<String> = self.rows.iter().filter_map(|row| row.failure()).collect();
-        // A cell of a table is one line and has no bars.
-        let reason = failures.first()?.lines().next().unwrap_or_default().replace('|', "/");
-        let reason: String = reason.chars().take(ERROR_CHARS_MAX).collect();
-        Some(match (failures.len(), self.rows.len()) {
-            (_, 1) => reason,
-            (failed, all) => format!("{failed} of {all} rounds: {reason}"),
-        })
-    }
-
-    /// Whether the load generator found that the relay lacks the feature that the case measures.
-    fn is_unsupported(&self) -> bool {
-        self.rows.iter().all(|row| row.report.params.contains_key("unsupported"))
-    }
-
-    /// The cells of a table: an error takes the place of all values.
-    fn cells(&self, columns: &[&Column], with_ranges: bool) -> Vec<String> {
-        let mut cells = vec![self.case.to_owned(), self.engine.to_owned()];
-        if self.passed().next().is_none() {
-            cells.push(format!("error: {}", self.failure().unwrap_or_default()));
-            return cells;
-        }
-        if self.is_unsupported() {
-            cells.push("unsupported".to_owned());
-            return cells;
-        }
-        cells.extend(columns.iter().map(|column| match self.spread(&column.value) {
-            Some(spread) if with_ranges && !column.is_parameter() => {
-                spread.text(column.scale, column.digits)
-            }
-            Some(spread) => number(spread.median * column.scale, column.digits),
-            None => self.text(&column.value).unwrap_or_else(|| "-".to_owned()),
-        }));
-        cells
-    }
-}
-
 /// The columns of a scenario, without optional ones that would be empty.
 fn columns<'a>(scenario: &'a Scenario, groups: &[&Group<'_>]) -> impl Iterator<Item = &'a Column> {
     let has_value =
@@ -152,12 +68,12 @@ fn table(
     groups: &[&Group<'_>],
     columns: &[&Column],
     with_ranges: bool,
-) -> Vec<Vec<String>> {
+) -> Grid {
     let is_sync = scenario.kind == Kind::Sync;
     let first = if is_sync { ["source", "sink"] } else { ["case", "relay"] };
     let heads = first.into_iter().chain(columns.iter().map(|column| column.head.as_str()));
-    let mut table = vec![heads.map(str::to_owned).collect()];
-    table.extend(groups.iter().map(|group| group.cells(columns, with_ranges)));
+    let mut table = Grid::new(heads, 2);
+    table.lines.extend(groups.iter().map(|group| group.cells(columns, with_ranges)));
     table
 }
 
@@ -183,7 +99,7 @@ pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
     }
     let all: Vec<&Group<'_>> = groups.iter().collect();
     if let Some(table) = pairs::table(&all) {
-        let (corpus, table) = (corpus_note(&all), align(&table, 2));
+        let (corpus, table) = (corpus_note(&all), table.aligned());
         return format!("Mirroring{corpus}\n\n{table}\n{}\n{}", pairs::LEGEND, remarks(&all));
     }
     let are_compared = sections.iter().all(|(scenario, _)| !scenario.comparison.is_empty());
@@ -196,7 +112,7 @@ pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
         let tables = sections.iter().map(|(scenario, groups)| comparisons(scenario, groups));
         tables.collect::<Vec<_>>().join("\n")
     } else {
-        align(&summary(results, &sections), 1)
+        summary(results, &sections).aligned()
     };
     let failure = |group: &&Group<'_>| {
         Some(format!("{} {} {}: {}\n", group.engine, group.scenario, group.case, group.failure()?))
@@ -213,7 +129,7 @@ pub fn terminal(results: &Results, scenarios: &[Scenario]) -> String {
 fn comparisons(scenario: &Scenario, groups: &[&Group<'_>]) -> String {
     let mut text = format!("{}{}\n", scenario.title, corpus_note(groups));
     for comparison in &scenario.comparison {
-        text += &format!("\n{}", align(&comparison::table(comparison, groups), 1));
+        text += &format!("\n{}", comparison::table(comparison, groups).aligned());
     }
     text
 }
@@ -231,37 +147,13 @@ fn terminal_table(scenario: &Scenario, groups: &[&Group<'_>]) -> String {
         }
     }
     let table = table(scenario, groups, &shown, false);
-    format!("{}{}\n\n{}", scenario.title, corpus_note(groups), align(&table, 2))
-}
-
-/// Lines of cells in columns of equal width. The first columns are names, the others numbers.
-fn align(table: &[Vec<String>], names: usize) -> String {
-    let columns = table[0].len();
-    // An error takes the place of all numbers and may be longer than they are.
-    let width = |at: usize| {
-        let lines = table.iter().filter(|line| at < names || line.len() == columns);
-        lines.map(|line| line[at].chars().count()).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns).map(width).collect();
-    let mut text = String::new();
-    for line in table {
-        for (at, cell) in line.iter().enumerate() {
-            // A table without columns of numbers has none for an error.
-            let width = widths.get(at).copied().unwrap_or(0);
-            text +=
-                &if at < names { format!("{cell:width$}  ") } else { format!("{cell:>width$}  ") };
-        }
-        text.truncate(text.trim_end_matches(' ').len());
-        text.push('\n');
-    }
-    text
+    format!("{}{}\n\n{}", scenario.title, corpus_note(groups), table.aligned())
 }
 
 /// The most important figures: a column for each relay.
-fn summary(results: &Results, sections: &[(&Scenario, Vec<&Group<'_>>)]) -> Vec<Vec<String>> {
+fn summary(results: &Results, sections: &[(&Scenario, Vec<&Group<'_>>)]) -> Grid {
     let relays = || results.info.engines.iter().map(|engine| engine.name.as_str());
-    let heads = iter::once("").chain(relays());
-    let mut table = vec![heads.map(str::to_owned).collect::<Vec<_>>()];
+    let mut table = Grid::new(iter::once("").chain(relays()), 1);
     for (scenario, groups) in sections {
         for line in &scenario.summary {
             let own = || groups.iter().filter(|group| group.case == line.case);
@@ -276,18 +168,15 @@ fn summary(results: &Results, sections: &[(&Scenario, Vec<&Group<'_>>)]) -> Vec<
                     number(value, if value < 100.0 { 2 } else { 0 })
                 }),
             };
-            let mut cells = vec![line.what.clone()];
-            cells.extend(relays().map(cell));
-            table.push(cells);
+            table.push(iter::once(line.what.clone()).chain(relays().map(cell)));
         }
     }
     table
 }
 
 /// Describes the corpus, since relays store fewer events than it has.
-pub(crate) fn corpus_note(groups: &[&Group<'_>]) -> String {
-    let corpus = groups.iter().flat_map(|group| &group.rows).find_map(|row| row.corpus.as_ref());
-    let Some(corpus) = corpus else { return String::new() };
+fn corpus_note(groups: &[&Group<'_>]) -> String {
+    let Some(corpus) = corpus_of(groups) else { return String::new() };
     let (events, effective) = (number(corpus.events as f64, 0), number(corpus.effective as f64, 0));
     let rest = match corpus.effective {
         0 => String::new(),
@@ -304,19 +193,19 @@ pub fn render(results: &Results, scenarios: &[Scenario]) -> anyhow::Result<Vec<(
     let groups = groups(&results.rows);
     let sections: Vec<_> = sections(&groups, scenarios).collect();
     if sections.iter().filter(|(scenario, _)| !scenario.summary.is_empty()).count() > 1 {
-        page += &format!("\n## Summary\n\n{}", markdown(&summary(results, &sections), 1));
+        page += &format!("\n## Summary\n\n{}\n", summary(results, &sections).markdown());
     }
     if let Some(table) = pairs::table(&groups.iter().collect::<Vec<_>>()) {
-        page += &format!("\n## Summary\n\n{}\n{}\n", markdown(&table, 2), pairs::LEGEND);
+        page += &format!("\n## Summary\n\n{}\n\n{}\n", table.markdown(), pairs::LEGEND);
     }
     for (scenario, groups) in sections {
         page += &format!("\n## {}{}\n\n", scenario.title, corpus_note(&groups));
         for comparison in &scenario.comparison {
-            page += &format!("{}\n", markdown(&comparison::table(comparison, &groups), 1));
+            page += &format!("{}\n\n", comparison::table(comparison, &groups).markdown());
         }
         let columns: Vec<&Column> = columns(scenario, &groups).collect();
-        page += &markdown(&table(scenario, &groups, &columns, true), 2);
-        page += &remarks(&groups);
+        page += &table(scenario, &groups, &columns, true).markdown();
+        page += &format!("\n{}", remarks(&groups));
         for plot in &scenario.plot {
             if let Some(svg) = plot::draw(plot, &groups)? {
                 page += &format!("\n![{}]({}.svg)\n", plot.title, plot.name);
@@ -327,13 +216,6 @@ pub fn render(results: &Results, scenarios: &[Scenario]) -> anyhow::Result<Vec<(
     }
     pictures.insert(0, ("report.md".to_owned(), page));
     Ok(pictures)
-}
-
-/// The first columns are names, the others numbers.
-pub(crate) fn markdown(table: &[Vec<String>], names: usize) -> String {
-    let row = |cells: &Vec<String>| format!("| {} |\n", cells.join(" | "));
-    let rule = "|---".repeat(names) + &"|---:".repeat(table[0].len() - names) + "|\n";
-    row(&table[0]) + &rule + &table[1..].iter().map(row).collect::<String>()
 }
 
 fn head(results: &Results) -> String {

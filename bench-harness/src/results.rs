@@ -204,20 +204,6 @@ impl Results {
             rows.lines().map(serde_json::from_str).collect::<Result<_, _>>().context(ROWS)?;
         Ok(Self { info, rows })
     }
-
-    /// Replaces the results in a folder.
-    pub(crate) fn write(&self, dir: &Path) -> anyhow::Result<()> {
-        let staged = tempfile::tempdir_in(dir)?;
-        let mut folder = Folder::create(staged.path())?;
-        folder.describe(&self.info)?;
-        for row in &self.rows {
-            folder.append(row)?;
-        }
-        for name in [INFO, ROWS] {
-            fs::rename(staged.path().join(name), dir.join(name))?;
-        }
-        Ok(())
-    }
 }
 
 /// A folder that is being written.

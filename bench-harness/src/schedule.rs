@@ -158,8 +158,10 @@ fn plan<'a>(
                 }
                 Kind::Sync => {
                     let only_source = scenario.source.as_deref().or(asked.source.as_deref());
+                    let mut sinks = named(&able, asked.sink.as_deref());
+                    sinks.retain(|sink| round == 0 || asked.single_round_sink != Some(sink.name()));
                     for source in named(&able, only_source) {
-                        for sink in named(&able, asked.sink.as_deref()) {
+                        for &sink in &sinks {
                             if let Some(setup) = sync_setup(scenario, asked, source, sink) {
                                 add(sink, Task::SyncFrom(source, setup));
                             } else if round == 0 {

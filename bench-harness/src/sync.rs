@@ -27,7 +27,7 @@ use crate::results::Usage;
 use crate::scenario::Scenario;
 
 /// Follows the source's name in the case of a second sync into the same store.
-const REPEAT: &str = ", repeat";
+pub(crate) const REPEAT: &str = ", repeat";
 
 /// The table of an engine file that restores the relay's default limits.
 const STOCK: &str = "sync:stock";

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use serde::{Deserialize, Serialize};
 
-use crate::report::markdown;
+use crate::grid::Grid;
 use crate::results::number;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,7 +110,8 @@ impl Table {
         fs::write(path.with_extension("json"), serde_json::to_string_pretty(self)? + "\n")?;
         let mut report = self.markdown() + "\n";
         if !self.upstreams.is_empty() {
-            report += &format!("\nThe first run, by upstream:\n\n{}", markdown(&self.upstreams, 3));
+            let upstreams = Grid { lines: self.upstreams.clone(), names: 3 }.markdown();
+            report += &format!("\nThe first run, by upstream:\n\n{upstreams}\n");
         }
         fs::write(path.with_extension("md"), report)?;
         Ok(path.with_extension("md"))
@@ -125,17 +126,16 @@ impl Table {
     }
 
     pub(crate) fn markdown(&self) -> String {
-        let mut lines = vec![["measure", "result", "target", ""].map(str::to_owned).to_vec()];
+        let mut grid = Grid::new(["measure", "result", "target", ""], 4);
         for row in &self.rows {
             let verdict = match row.verdict {
                 Verdict::None => "",
                 Verdict::Met => "met",
                 Verdict::Missed | Verdict::Wrong => "MISSED",
             };
-            let cells = [row.measure.as_str(), &row.result, &row.target, verdict];
-            lines.push(cells.map(str::to_owned).to_vec());
+            grid.push([row.measure.as_str(), &row.result, &row.target, verdict]);
         }
-        self.below_command(&markdown(&lines, 4))
+        self.below_command(&grid)
     }
 
     /// The table as the page of figures has it.
@@ -145,18 +145,18 @@ impl Table {
         if self.page_columns.is_empty() {
             heads.push("result".to_owned());
         }
-        let mut lines = vec![heads];
+        let mut grid = Grid::new(heads, 1);
         for row in &self.rows {
             match &row.page_lines {
-                Some(own) => lines.extend_from_slice(own),
-                None => lines.push(vec![row.measure.clone(), row.result.clone()]),
+                Some(own) => grid.lines.extend_from_slice(own),
+                None => grid.push([&row.measure, &row.result]),
             }
         }
-        self.below_command(&markdown(&lines, 1))
+        self.below_command(&grid)
     }
 
-    fn below_command(&self, table: &str) -> String {
-        format!("    {}\n\n{}\n\n{}", self.command, self.about, table.trim_end())
+    fn below_command(&self, grid: &Grid) -> String {
+        format!("    {}\n\n{}\n\n{}", self.command, self.about, grid.markdown())
     }
 }
 

@@ -1,82 +1,67 @@
 //! The tables about stores that are larger than memory.
 
-use super::page::{Content, Run};
 use super::plan::{DISK, DISK_APPS};
-use super::tables::{Measure, Rows, Table, rounded};
-use super::{OURS, headlines};
+use super::tables::{Measure, RATE, Rows, rounded};
 use crate::disk::PROBE;
+use crate::grid::Grid;
+use crate::groups::Group;
 use crate::scenario::GROWTH;
 
-const RATE: Measure = Measure::more("events/s", "figures.events_per_s");
-const BANDWIDTH: Measure = Measure::more("MB/s", "figures.mb_per_s");
-const STORE: Measure = Measure::less("store, MB", "figures.store_mb");
+const BANDWIDTH: Measure = Measure::new("MB/s", "figures.mb_per_s");
+const STORE: Measure = Measure::new("store, MB", "figures.store_mb");
 
-pub(super) fn apps(run: &Run<'_>) -> anyhow::Result<Content> {
-    let rows = run.rows(DISK_APPS);
-    let eose = Measure::milliseconds("mean time to `EOSE`, ms", "latencies.eose.mean_us");
-    let cases = rows.cases_with(eose)?;
-    let requests = rows.compare_with_mean(&cases, &[eose])?;
-    let mut content = Content::of([("disk", disk(&rows)?), ("requests", requests)]);
-    let workload = format!("Store larger than RAM: {} typical app requests", cases.len());
-    let measure = "time to `EOSE` in ms, geometric mean";
-    let mean = rows.mean(&cases, eose)?;
-    content.headlines.push(headlines::line(&workload, measure, &mean, rows.rounds()));
-    Ok(content)
+pub(super) const MEAN_EOSE: Measure =
+    Measure::thousands("mean time to `EOSE`, ms", "latencies.eose.mean_us");
+
+pub(super) fn apps(run: &[Group<'_>]) -> anyhow::Result<Vec<Grid>> {
+    let rows = Rows::of(run, DISK_APPS);
+    Ok(vec![disk(&rows)?, rows.with(MEAN_EOSE).compare_with_mean(&[MEAN_EOSE])?])
 }
 
 /// A line for each job and measure that any relay has.
-pub(super) fn bulk_work(run: &Run<'_>) -> anyhow::Result<Content> {
-    let rows = run.rows(DISK);
+pub(super) fn bulk_work(run: &[Group<'_>]) -> anyhow::Result<Vec<Grid>> {
+    let rows = Rows::of(run, DISK);
     let measures = [
         RATE,
         BANDWIDTH,
-        Measure::milliseconds("other client's `OK` p50, ms", "latencies.ok.p50_us"),
-        Measure::milliseconds("other client's `OK` p99, ms", "latencies.ok.p99_us"),
-        Measure::milliseconds("delivery p99, ms", "latencies.delivery.p99_us"),
+        Measure::thousands("other client's `OK` p50, ms", "latencies.ok.p50_us"),
+        Measure::thousands("other client's `OK` p99, ms", "latencies.ok.p99_us"),
+        Measure::thousands("delivery p99, ms", "latencies.delivery.p99_us"),
     ];
-    let relays = rows.relays();
-    let mut table = Table::new([&["job", "measure"], &relays[..]].concat(), 2);
-    for case in rows.cases().into_iter().filter(|case| *case != PROBE) {
+    let mut table = Grid::new([&["job", "measure"], &rows.relays[..]].concat(), 2);
+    for case in rows.cases.iter().filter(|case| **case != PROBE) {
         for measure in measures {
-            let values = relays.iter().map(|relay| rows.find(case, relay, measure));
-            if values.clone().any(|value| value.is_some()) {
+            let values = rows.relays.iter().map(|relay| rows.value(case, relay, measure));
+            if values.clone().any(|value| value.is_ok()) {
                 let mut cells = vec![format!("`{case}`"), measure.head.to_owned()];
                 cells.extend(values.map(|value| value.map_or("-".to_owned(), rounded)));
                 table.push(cells);
             }
         }
     }
-    Ok(Content::of([("disk", disk(&rows)?), ("jobs", table)]))
+    Ok(vec![disk(&rows)?, table])
 }
 
-fn disk(rows: &Rows<'_>) -> anyhow::Result<Table> {
+fn disk(rows: &Rows<'_>) -> anyhow::Result<Grid> {
     let measures = [
         STORE,
-        Measure::less("memory limit, MB", "figures.memory_mb"),
-        Measure::less("disk: random read, ms", "figures.read_ms"),
+        Measure::new("memory limit, MB", "figures.memory_mb"),
+        Measure::new("disk: random read, ms", "figures.read_ms"),
         Measure { head: "sequential read, MB/s", ..BANDWIDTH },
     ];
     rows.by_relay(PROBE, &measures)
 }
 
-pub(super) fn growth(run: &Run<'_>) -> anyhow::Result<Content> {
-    let rows = run.rows(GROWTH);
+pub(super) fn growth(run: &[Group<'_>]) -> anyhow::Result<Vec<Grid>> {
+    let rows = Rows::of(run, GROWTH);
     let measures = [
-        Measure::more("events stored", "figures.stored"),
+        Measure::new("events stored", "figures.stored"),
         STORE,
         RATE,
-        Measure::less("query p50, ms", "figures.query_p50_ms"),
-        Measure::less("query p99, ms", "figures.query_p99_ms"),
-        Measure::less("`OK` p99, ms", "figures.ok_p99_ms"),
+        Measure::new("query p50, ms", "figures.query_p50_ms"),
+        Measure::new("query p99, ms", "figures.query_p99_ms"),
+        Measure::new("`OK` p99, ms", "figures.ok_p99_ms"),
     ];
-    let heads = ["events imported"].into_iter().chain(measures.map(|measure| measure.head));
-    let mut table = Table::new(heads, 0);
-    for case in rows.cases_with(RATE)? {
-        let mut cells = vec![case.to_owned()];
-        for measure in measures {
-            cells.push(rounded(rows.value(case, OURS, measure)?));
-        }
-        table.push(cells);
-    }
-    Ok(Content::of([("parts", table)]))
+    let table = rows.list(["events imported"], |case, _| [case.to_owned()], &measures)?;
+    Ok(vec![Grid { names: 0, ..table }])
 }

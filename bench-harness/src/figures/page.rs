@@ -2,35 +2,22 @@
 
 use anyhow::{Context, bail, ensure};
 
+use super::headlines;
 use super::plan::{DAY, DISK, DISK_APPS, SYNC_SLOW};
-use super::tables::{Measure, Rows, Table};
-use super::{CORPUS, OURS, RELAYS};
+use super::tables::{RELAYS, Rows};
+use crate::args::{CommonArgs, defaults};
+use crate::engine::{STRFRY, ZEOLITE};
+use crate::grid::Grid;
+use crate::groups::{Group, corpus_of, groups};
 use crate::locked::LOCKED;
-use crate::report::{Group, groups};
+use crate::plot;
 use crate::results::Results;
 use crate::scenario::Scenario;
-use crate::{engine, plot};
 
 pub(super) const TEMPLATE: &str = include_str!("../../figures.md.in");
 
-pub(super) const MEMORY: Measure = Measure::megabytes("memory, MB", "usage.anonymous_peak_bytes");
-pub(super) const SECONDS: Measure = Measure::less("seconds", "figures.seconds");
-
-/// What a section shows of a run.
-#[derive(Default)]
-pub(super) struct Content {
-    /// By their placeholders in the template.
-    pub(super) tables: Vec<(&'static str, Table)>,
-    pub(super) headlines: Vec<String>,
-}
-
-impl Content {
-    pub(super) fn of(tables: impl Into<Vec<(&'static str, Table)>>) -> Self {
-        Self { tables: tables.into(), headlines: Vec::new() }
-    }
-}
-
-pub(super) type MakeContent = fn(&Run<'_>) -> anyhow::Result<Content>;
+/// Returns a table for each `{table}` in a section of the template, in order.
+pub(super) type MakeTables = fn(&[Group<'_>]) -> anyhow::Result<Vec<Grid>>;
 
 /// A section in Markdown.
 #[derive(Default)]
@@ -41,23 +28,12 @@ pub(super) struct Rendered {
     pub(super) pictures: Vec<(String, String)>,
 }
 
-pub(super) struct Run<'a> {
-    groups: &'a [Group<'a>],
-}
-
-impl<'a> Run<'a> {
-    pub(super) fn rows(&self, scenario: &'a str) -> Rows<'a> {
-        let groups = self.groups.iter().filter(|group| group.scenario == scenario).collect();
-        Rows { scenario, groups }
-    }
-}
-
 /// Fails if a row did not pass or is missing: the page has no gaps.
 pub(super) fn render(
     template: &str,
     results: &Results,
     scenarios: &[Scenario],
-    make_content: MakeContent,
+    make_tables: MakeTables,
 ) -> anyhow::Result<Rendered> {
     ensure!(results.info.complete, "the run did not come to its end");
     let mut groups = groups(&results.rows);
@@ -68,27 +44,24 @@ pub(super) fn render(
     groups.retain(|group| RELAYS.contains(&group.case) || !is_engine(group.case));
     // These loads do not wait for a slow relay, and may overload a peer.
     let may_fail =
-        |group: &Group<'_>| [DAY, DISK].contains(&group.scenario) && group.engine != OURS;
+        |group: &Group<'_>| [DAY, DISK].contains(&group.scenario) && group.engine != ZEOLITE;
     for group in groups.iter().filter(|group| !may_fail(group)) {
         if let Some(failure) = group.failure() {
             bail!("{} {} {}: {failure}", group.engine, group.scenario, group.case);
         }
     }
-    let run = Run { groups: &groups };
-    let content = make_content(&run)?;
-    let rounds = scenarios.iter().map(|scenario| run.rows(&scenario.name).rounds()).collect();
-    let mut values =
-        vec![("measured", circumstances(results, &groups)), ("rounds", describe_rounds(rounds))];
-    values.extend(content.tables.iter().map(|(name, table)| (*name, table.markdown())));
-    let mut text = engine::fill(template, &values);
+    let mut text = template.replace("{measured}", &circumstances(results, &groups));
+    text = text.replace("{rounds}", &describe_rounds(&groups));
+    for table in make_tables(&groups)? {
+        text = text.replacen("{table}", &table.markdown(), 1);
+    }
+    let mut headlines = Vec::new();
     let mut pictures = Vec::new();
     for scenario in scenarios {
-        let rows = run.rows(&scenario.name);
+        let rows = Rows::of(&groups, &scenario.name);
         ensure!(!rows.groups.is_empty(), "{} was not measured", scenario.name);
-        text = engine::fill(
-            &text,
-            &[(&format!("command {}", scenario.name), command(scenario, &rows))],
-        );
+        text = text.replace(&format!("{{command {}}}", scenario.name), &command(scenario, &rows));
+        headlines.extend(headlines::lines(&rows)?);
         for plot in &scenario.plot {
             let name = format!("{}.svg", plot.name);
             if text.contains(&format!("]({name})")) {
@@ -97,7 +70,7 @@ pub(super) fn render(
             }
         }
     }
-    Ok(Rendered { text, headlines: content.headlines, pictures })
+    Ok(Rendered { text, headlines, pictures })
 }
 
 fn circumstances(results: &Results, groups: &[Group<'_>]) -> String {
@@ -113,20 +86,26 @@ fn circumstances(results: &Results, groups: &[Group<'_>]) -> String {
     format!("{}\nRelays: {}.{stores}", info.machine.measured_on(&info.date), versions.join(", "))
 }
 
-/// Says whether a section's values are medians, given the number of rounds of each of its scenarios.
-fn describe_rounds(mut rounds: Vec<u32>) -> String {
-    rounds.dedup();
-    match rounds[..] {
-        [1] => "Each value comes from a single round.".to_owned(),
-        [count] => format!("Each value is the median of {count} rounds."),
-        _ => "The number of rounds differs between the scenarios; see their commands.".to_owned(),
+/// Says whether a section's values are medians.
+fn describe_rounds(groups: &[Group<'_>]) -> String {
+    let most = groups.iter().map(Group::rounds).max().unwrap_or(0);
+    let expected = |group: &Group<'_>| if group.engine == STRFRY { 1 } else { most };
+    if most == 1 {
+        "Each value comes from a single round.".to_owned()
+    } else if groups.iter().all(|group| group.rounds() == most) {
+        format!("Each value is the median of {most} rounds.")
+    } else if groups.iter().all(|group| group.rounds() == expected(group)) {
+        format!("Each value is the median of {most} rounds, except that strfry sinks ran once.")
+    } else {
+        "The number of rounds differs between the scenarios; see their commands.".to_owned()
     }
 }
 
 /// The command that repeats a scenario alone, with the size, the rounds and the relays of its rows.
 fn command(scenario: &Scenario, rows: &Rows<'_>) -> String {
-    let rounds = rows.rounds();
-    let mut recipe = match (rows.scenario, rows.events()) {
+    let rounds = rows.groups.iter().map(|group| group.rounds()).max().unwrap_or(0);
+    let corpus = corpus_of(&rows.groups);
+    let mut recipe = match (rows.scenario, corpus.map(|corpus| corpus.events)) {
         ("sync", Some(events)) => format!("bench-sync {events}"),
         (SYNC_SLOW, Some(events)) => format!("bench-sync-slow {events}"),
         (name @ (DISK | DISK_APPS), Some(events)) => {
@@ -136,11 +115,11 @@ fn command(scenario: &Scenario, rows: &Rows<'_>) -> String {
         (name, None) => format!("bench {name}"),
     };
     let has_own_shape = scenario.corpus.as_ref().is_some_and(|choice| choice.shape.is_some());
-    if let Some(corpus) = rows.corpus()
+    if let Some(corpus) = corpus
         && !has_own_shape
-        && corpus.shape != CORPUS
+        && corpus.shape != defaults::<CommonArgs>().corpus
     {
         recipe += &format!(" --corpus {}", corpus.shape);
     }
-    format!("just {recipe} --rounds {rounds} --engine {}", rows.relays().join(","))
+    format!("just {recipe} --rounds {rounds} --engine {}", rows.relays.join(","))
 }

@@ -13,19 +13,10 @@ const MEASURED: &str = "measured";
 
 /// Writes what each benchmark prints into a results folder.
 pub(super) fn measure(folder: &Path, benchmarks: &[&'static str]) -> anyhow::Result<()> {
-    eprintln!("Building the benchmarks of the parts");
-    // With `--workspace`, features are those of the programs, so no dependency is built again.
-    let mut build = Command::new("cargo");
-    build.args(["bench", "--workspace", "--no-run"]);
-    for name in benchmarks {
-        build.args(["--bench", name]);
-    }
-    let status = build.status().context("cannot run cargo")?;
-    ensure!(status.success(), "the benchmarks of the parts do not build");
-
     fs::write(file(folder, MEASURED), Machine::describe(folder)?.measured_on(&date_and_time()))?;
     for name in benchmarks {
-        eprintln!("benchmark {name}");
+        eprintln!("Building and running the benchmark {name}");
+        // With `--workspace`, features are those of the programs, so no dependency is built again.
         let mut run = Command::new("cargo");
         run.args(["bench", "--quiet", "--workspace", "--bench", name, "--", "--short"]);
         let output = run.stderr(Stdio::inherit()).output().context("cannot run cargo")?;

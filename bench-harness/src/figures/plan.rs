@@ -5,26 +5,27 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 
-use super::sections::{Section, Source};
-use super::{large, queries, subscribers, writes};
-use crate::args::defaults;
+use super::tables::NOSFRY;
+use crate::args::{CommonArgs, defaults};
 use crate::collect::simulation::SimulateCollectArgs;
 use crate::collect::{self, CollectArgs};
+use crate::engine::STRFRY;
 use crate::members::{self, MembersArgs};
-use crate::scenario::{self, GROWTH, Scenario};
+use crate::scenario::{self, GROWTH, Kind, Scenario};
 use crate::sync::options::SyncSetup;
+use crate::{report, schedule};
 
 /// The scenario `sync` over the network link of `just bench-sync-slow`.
 pub(super) const SYNC_SLOW: &str = "sync-slow";
-const ROUND_TRIP_MS: u64 = 100;
-const MBIT_PER_S: u64 = 20;
+pub(super) const ROUND_TRIP_MS: u64 = 100;
+pub(super) const MBIT_PER_S: u64 = 20;
 
 pub(super) const DAY: &str = "day-apps";
 pub(super) const DISK: &str = "disk";
 pub(super) const DISK_APPS: &str = "disk-apps";
 
-/// The fewest rounds whose median ignores an outlier.
-const HEADLINE_ROUNDS: u32 = 3;
+/// For everything in the README: the fewest rounds whose median ignores an outlier.
+const README_ROUNDS: u32 = 3;
 
 /// A store of a million events takes longer than the scenarios allow.
 const TIMEOUT_S: u64 = 3600;
@@ -36,158 +37,50 @@ const KILLS: u32 = 200;
 /// A trial has so many times fewer kills, simulated upstreams, authors and members.
 const TRIAL_DIVISOR: u32 = 20;
 
-pub(super) struct Step {
-    pub(super) scenario: &'static str,
-    /// Instead of the events that the scenario names.
-    events: Option<u64>,
-    rounds: u32,
-}
-
-const fn step(scenario: &'static str, events: Option<u64>, rounds: u32) -> Step {
-    Step { scenario, events, rounds }
-}
-
-/// Latencies come early, before large stores keep the disk busy.
-pub(super) const SECTIONS: &[Section] = &[
-    Section {
-        name: "parts",
-        heading: "Component benchmarks",
-        source: Source::Parts(&["batch", "compact", "frames", "deflate"]),
-    },
-    Section {
-        name: "observers",
-        heading: "Cost by number of observers",
-        source: Source::Parts(&["live"]),
-    },
-    Section {
-        name: "fanout",
-        heading: "Fan-out",
-        source: Source::Scenarios(
-            &[step("fanout-scaling", None, 2), step("fanout-broadcast", None, 2)],
-            subscribers::fan_out,
-        ),
-    },
-    Section {
-        name: "churn",
-        heading: "Subscription churn",
-        source: Source::Scenarios(&[step("churn", None, 2)], subscribers::churn),
-    },
-    Section {
-        name: "connections",
-        heading: "Connections",
-        source: Source::Scenarios(&[step("connections", None, 1)], subscribers::connections),
-    },
-    Section {
-        name: "ingest",
-        heading: "Ingest",
-        source: Source::Scenarios(&[step("ingest", Some(50_000), 2)], writes::ingest),
-    },
-    Section {
-        name: "publish",
-        heading: "Publishing",
-        source: Source::Scenarios(&[step("publish", None, HEADLINE_ROUNDS)], writes::publish),
-    },
-    Section {
-        name: "transfer",
-        heading: "Import and size",
-        source: Source::Scenarios(&[step("transfer", Some(100_000), 2)], writes::transfer),
-    },
-    Section {
-        name: "sync-slow",
-        heading: "Mirroring over a slow network link",
-        source: Source::Scenarios(&[step(SYNC_SLOW, Some(10_000), 1)], writes::slow_link),
-    },
-    Section {
-        name: "messenger",
-        heading: "Private messages",
-        source: Source::Scenarios(&[step("messenger", Some(200_000), 2)], queries::messenger),
-    },
-    Section {
-        name: "search",
-        heading: "Search",
-        source: Source::Scenarios(&[step("search", None, 1)], queries::search),
-    },
-    Section {
-        name: "apps",
-        heading: "App requests",
-        source: Source::Scenarios(&[step("apps", None, HEADLINE_ROUNDS)], queries::apps),
-    },
-    Section {
-        name: "day",
-        heading: "Mixed workload",
-        source: Source::Scenarios(&[step(DAY, None, 1)], queries::day),
-    },
-    Section {
-        name: "visits",
-        heading: "Queries that never repeat",
-        source: Source::Scenarios(&[step("visits", None, 2)], queries::visits),
-    },
-    Section {
-        name: "query",
-        heading: "Repeated filters",
-        source: Source::Scenarios(
-            &[step("query", Some(MILLION), 2), step("query-deflate", Some(MILLION), 1)],
-            queries::repeated,
-        ),
-    },
-    Section {
-        name: "first-copy",
-        heading: "Initial sync",
-        source: Source::Scenarios(&[step("first-copy", None, HEADLINE_ROUNDS)], writes::first_copy),
-    },
-    Section {
-        name: "sync",
-        heading: "Mirroring",
-        source: Source::Scenarios(
-            &[
-                step("sync", Some(MILLION), 1),
-                step("sync-paged", Some(MILLION), 1),
-                step("sync-auto", Some(MILLION), 1),
-            ],
-            writes::mirroring,
-        ),
-    },
-    Section {
-        name: "reconcile",
-        heading: "Reconciling a nearly full sink",
-        source: Source::Scenarios(&[step("reconcile", None, 1)], writes::reconcile),
-    },
-    Section {
-        name: "disk-apps",
-        heading: "Queries on a store larger than RAM",
-        source: Source::Scenarios(&[step(DISK_APPS, None, HEADLINE_ROUNDS)], large::apps),
-    },
-    Section {
-        name: "disk",
-        heading: "Bulk work on a store larger than RAM",
-        source: Source::Scenarios(&[step(DISK, None, 1)], large::bulk_work),
-    },
-    Section {
-        name: "growth",
-        heading: "Ingest as the store grows",
-        source: Source::Scenarios(&[step(GROWTH, None, 1)], large::growth),
-    },
-    Section { name: "collecting", heading: "Collecting", source: Source::Collecting },
-    Section { name: "members", heading: "Private relay logins and joins", source: Source::Members },
+/// The section, its scenario, the number of events if it differs from the scenario's, and the rounds.
+const STEPS: &[(&str, &str, Option<u64>, u32)] = &[
+    ("fanout", "fanout-scaling", None, README_ROUNDS),
+    ("fanout", "fanout-broadcast", None, README_ROUNDS),
+    ("churn", "churn", None, 2),
+    ("connections", "connections", None, 1),
+    ("ingest", "ingest", Some(50_000), 2),
+    ("publish", "publish", None, README_ROUNDS),
+    ("transfer", "transfer", Some(100_000), 2),
+    ("sync-slow", SYNC_SLOW, Some(10_000), README_ROUNDS),
+    ("messenger", "messenger", Some(200_000), 2),
+    ("search", "search", None, 1),
+    ("apps", "apps", None, README_ROUNDS),
+    ("day", DAY, None, 1),
+    ("visits", "visits", None, 2),
+    ("query", "query", Some(MILLION), 2),
+    ("query", "query-deflate", Some(MILLION), 1),
+    ("first-copy", "first-copy", None, 3),
+    ("sync", "sync", Some(MILLION), README_ROUNDS),
+    ("sync", "sync-paged", Some(MILLION), README_ROUNDS),
+    ("sync", "sync-auto", Some(MILLION), README_ROUNDS),
+    ("reconcile", "reconcile", None, 1),
+    ("disk-apps", DISK_APPS, None, README_ROUNDS),
+    ("disk", DISK, None, 1),
+    ("growth", GROWTH, None, 1),
 ];
 
-pub(super) fn scenarios(steps: &[Step]) -> anyhow::Result<Vec<Scenario>> {
+pub(super) fn scenarios(section: &str) -> anyhow::Result<Vec<Scenario>> {
     let built_in = scenario::load(&[])?;
     let mut scenarios = Vec::new();
-    for step in steps {
-        let name = if step.scenario == SYNC_SLOW { "sync" } else { step.scenario };
+    for &(_, step, events, rounds) in STEPS.iter().filter(|step| step.0 == section) {
+        let name = if step == SYNC_SLOW { "sync" } else { step };
         let found = built_in.iter().find(|scenario| scenario.name == name);
         let mut scenario = found.with_context(|| format!("no scenario is called {name}"))?.clone();
-        if step.scenario == SYNC_SLOW {
+        if step == SYNC_SLOW {
             scenario.name = SYNC_SLOW.to_owned();
             scenario.title = "Mirroring over a slow network link".to_owned();
             scenario.summary.clear();
             scenario.plot.clear();
         }
         scenario.sets.clear();
-        scenario.rounds = step.rounds;
+        scenario.rounds = rounds;
         scenario.timeout_s = TIMEOUT_S;
-        if let (Some(corpus), Some(events)) = (&mut scenario.corpus, step.events) {
+        if let (Some(corpus), Some(events)) = (&mut scenario.corpus, events) {
             corpus.events = events;
         }
         scenarios.push(scenario);
@@ -195,14 +88,36 @@ pub(super) fn scenarios(steps: &[Step]) -> anyhow::Result<Vec<Scenario>> {
     Ok(scenarios)
 }
 
-pub(super) fn sync_options(scenario: &Scenario) -> SyncSetup {
-    let mut setup = SyncSetup::default();
-    if scenario.name == SYNC_SLOW {
-        setup.options.round_trip_ms = Some(ROUND_TRIP_MS);
-        setup.options.mbit_per_s = Some(MBIT_PER_S);
-        setup.realistic = true;
+/// Runs a section's scenarios, and writes their results and report to `out`.
+pub(super) fn measure_scenarios(
+    section: &str,
+    out: &Path,
+    trial_events: Option<u64>,
+    common: &CommonArgs,
+) -> anyhow::Result<()> {
+    let scenarios = scenarios(section)?;
+    let names: Vec<String> = scenarios.iter().map(|one| one.name.clone()).collect();
+    let mut common = CommonArgs { out: Some(out.to_owned()), ..common.clone() };
+    if scenarios.iter().any(|scenario| scenario.kind == Kind::Sync) {
+        // It has no sync command.
+        common.engine.retain(|name| name != NOSFRY);
     }
-    setup
+    let mut setup = SyncSetup::default();
+    match section {
+        // strfry takes about eight minutes to receive a million events.
+        "sync" if common.rounds.is_none() => setup.single_round_sink = Some(STRFRY),
+        SYNC_SLOW => {
+            setup.options.round_trip_ms = Some(ROUND_TRIP_MS);
+            setup.options.mbit_per_s = Some(MBIT_PER_S);
+            setup.realistic = true;
+        }
+        // Relays keep slightly different events of `network-v2`, which would add to the differences.
+        "reconcile" => common.corpus = "classic-v2".to_owned(),
+        _ => {}
+    }
+    schedule::run(&scenarios, &names, trial_events, &setup, &common)?;
+    print!("{}", report::write(out, &scenarios)?);
+    Ok(())
 }
 
 /// `trial_events` replaces the size of the corpus.

@@ -1,149 +1,118 @@
-//! The tables about queries: those of apps, those that never repeat, repeated filters, and search.
+//! The tables about queries: app requests, repeated filters, private messages and search.
 
-use super::page::{Content, MEMORY, Run, SECONDS};
 use super::plan::DAY;
-use super::tables::{Measure, Rows, Table, rounded};
-use super::{OURS, headlines};
+use super::tables::{MEMORY, Measure, Rows, SECONDS, rounded};
+use crate::engine::ZEOLITE;
+use crate::grid::Grid;
+use crate::groups::Group;
 
-const CPU: Measure = Measure::less("relay CPU, us", "figures.cpu_us_per_query");
-const FLOOR: Measure = Measure::less("floor", "figures.floor_us_per_query");
-const EVENTS: Measure = Measure::more("events", "figures.events");
-const SENT: Measure = Measure::kilobytes("kB sent", "figures.bytes_per_answer");
-const VISIT_CPU: Measure = Measure::milliseconds("relay CPU, ms", "figures.cpu_us_per_visit");
-const VISIT_FLOOR: Measure = Measure::milliseconds("floor", "figures.floor_us_per_visit");
-const VISIT_SENT: Measure = Measure::kilobytes("kB sent", "figures.bytes_per_visit");
+/// Ends the name of a case with compression.
+const DEFLATE: &str = " deflate";
 
-const ANSWERS: Measure = Measure::more("queries/s", "figures.answers_per_s");
-const ANSWER_CPU: Measure = Measure::less("relay CPU, us", "figures.relay_cpu_us_per_answer");
-const EOSE: Measure = Measure::milliseconds("p50, ms", "latencies.eose.p50_us");
+pub(super) const CPU: Measure = Measure::new("relay CPU, us", "figures.cpu_us_per_query");
+const FLOOR: Measure = Measure::new("floor", "figures.floor_us_per_query");
+const SENT: Measure = Measure::thousands("kB sent", "figures.bytes_per_answer");
+const VISIT_CPU: Measure = Measure::thousands("relay CPU, ms", "figures.cpu_us_per_visit");
+const VISIT_FLOOR: Measure = Measure::thousands("floor", "figures.floor_us_per_visit");
+const VISIT_SENT: Measure = Measure::thousands("kB sent", "figures.bytes_per_visit");
+
+const ANSWERS: Measure = Measure::new("queries/s", "figures.answers_per_s");
+const ANSWER_CPU: Measure = Measure::new("relay CPU, us", "figures.relay_cpu_us_per_answer");
+const EOSE: Measure = Measure::thousands("p50, ms", "latencies.eose.p50_us");
 const READS: [Measure; 3] = [ANSWERS, ANSWER_CPU, EOSE];
-const COUNT: Measure = Measure::milliseconds("p50, ms", "latencies.count.p50_us");
+const COUNT: Measure = Measure::thousands("p50, ms", "latencies.count.p50_us");
 
-/// The cases with compression, and those without.
-fn by_compression(cases: Vec<&str>) -> (Vec<&str>, Vec<&str>) {
-    cases.into_iter().partition(|case| case.ends_with(" deflate"))
+/// The single requests of `apps`: with compression, and without.
+pub(super) fn requests<'a>(apps: &Rows<'a>) -> [Rows<'a>; 2] {
+    let visits = apps.with(VISIT_CPU).cases;
+    let requests = apps.with(Measure::new("events", "figures.events")).cases.into_iter();
+    let (compressed, plain): (Vec<&str>, Vec<&str>) =
+        requests.filter(|case| !visits.contains(case)).partition(|case| case.ends_with(DEFLATE));
+    [apps.only(&compressed), apps.only(&plain)]
 }
 
-pub(super) fn apps(run: &Run<'_>) -> anyhow::Result<Content> {
-    let rows = run.rows("apps");
-    let visits = rows.cases_with(VISIT_CPU)?;
-    let mut requests = rows.cases_with(EVENTS)?;
-    requests.retain(|case| !visits.contains(case));
-    let (compressed, plain) = by_compression(requests);
-    let mut content = Content::default();
-    for (cases, name, label) in
-        [(compressed, "compressed", "compressed"), (plain, "plain", "uncompressed")]
+pub(super) fn apps(run: &[Group<'_>]) -> anyhow::Result<Vec<Grid>> {
+    let rows = Rows::of(run, "apps");
+    let [compressed, plain] = requests(&rows);
+    let mut visits = rows.with(VISIT_CPU);
+    visits.cases.sort_by_key(|case| !case.ends_with(DEFLATE));
+    Ok(vec![
+        add_floor(compressed.compare_with_mean(&[CPU, SENT])?, &compressed, FLOOR)?,
+        add_floor(plain.compare_with_mean(&[CPU, SENT])?, &plain, FLOOR)?,
+        add_floor(visits.compare(&[VISIT_CPU, VISIT_SENT])?, &visits, VISIT_FLOOR)?,
+    ])
+}
+
+/// Adds a column to a table of these rows, including its line of means if it has one.
+fn add_floor(mut table: Grid, rows: &Rows<'_>, floor: Measure) -> anyhow::Result<Grid> {
+    table.lines[0].push(floor.head.to_owned());
+    let values = rows.cases.iter().map(|case| rows.value(case, ZEOLITE, floor));
+    for (line, value) in table.lines[1..].iter_mut().zip(values.chain([rows.mean(ZEOLITE, floor)]))
     {
-        let mut table = rows.compare_with_mean(&cases, &[CPU, SENT])?;
-        rows.add_own_column(&mut table, &cases, FLOOR)?;
-        content.tables.push((name, table));
-        let workload = format!("Queries: {} typical app requests, {label}", cases.len());
-        let measure = "relay CPU per request in µs, geometric mean";
-        let mean = rows.mean(&cases, CPU)?;
-        content.headlines.push(headlines::line(&workload, measure, &mean, rows.rounds()));
+        line.push(rounded(value?));
     }
-    let (compressed, plain) = by_compression(visits);
-    let visits = [compressed, plain].concat();
-    let mut table = rows.compare(&visits, &[VISIT_CPU, VISIT_SENT])?;
-    rows.add_own_column(&mut table, &visits, VISIT_FLOOR)?;
-    content.tables.push(("visits", table));
-    Ok(content)
-}
-
-pub(super) fn visits(run: &Run<'_>) -> anyhow::Result<Content> {
-    let rows = run.rows("visits");
-    let (compressed, plain) = by_compression(rows.cases_with(EVENTS)?);
-    let mut content = Content::default();
-    for (cases, name) in [(compressed, "compressed"), (plain, "plain")] {
-        let mut table = rows.compare_with_mean(&cases, &[CPU])?;
-        rows.add_own_column(&mut table, &cases, FLOOR)?;
-        rows.add_own_column(&mut table, &cases, EVENTS)?;
-        content.tables.push((name, table));
-    }
-    Ok(content)
+    Ok(table)
 }
 
 /// A line for each step and relay.
-pub(super) fn day(run: &Run<'_>) -> anyhow::Result<Content> {
-    let cpu = Measure::less("relay CPU, us/s for each client", "figures.cpu_us_per_client_s");
-    let busiest = Measure::less("busiest thread, % of the CPU", "figures.busiest_thread_share");
+pub(super) fn day(run: &[Group<'_>]) -> anyhow::Result<Vec<Grid>> {
+    let cpu = Measure::new("relay CPU, us/s for each client", "figures.cpu_us_per_client_s");
+    let busiest = Measure::new("busiest thread, % of the CPU", "figures.busiest_thread_share");
     let measures = [
         cpu,
-        Measure::milliseconds("`EOSE` p99, ms", "latencies.eose.p99_us"),
-        Measure::milliseconds("in visits of apps", "latencies.app_eose.p99_us"),
-        Measure::milliseconds("delivery p99, ms", "latencies.delivery.p99_us"),
+        Measure::thousands("`EOSE` p99, ms", "latencies.eose.p99_us"),
+        Measure::thousands("in visits of apps", "latencies.app_eose.p99_us"),
+        Measure::thousands("delivery p99, ms", "latencies.delivery.p99_us"),
         MEMORY,
         Measure { scale: 100.0, ..busiest },
     ];
-    let rows = run.rows(DAY);
-    let heads = ["clients", "relay"].into_iter().chain(measures.map(|measure| measure.head));
-    let mut table = Table::new(heads, 2);
-    for case in rows.cases_with(cpu)? {
-        for relay in rows.relays() {
-            let cell = |measure| rows.find(case, relay, measure).map_or("-".to_owned(), rounded);
-            let mut cells = vec![format!("`{case}`"), relay.to_owned()];
-            cells.extend(measures.map(cell));
-            table.push(cells);
-        }
-    }
-    Ok(Content::of([("steps", table)]))
+    let measures = measures.map(|measure| Measure { absent: Some("-"), ..measure });
+    let names = |case: &str, relay: &str| [format!("`{case}`"), relay.to_owned()];
+    Ok(vec![Rows::of(run, DAY).with(cpu).list(["clients", "relay"], names, &measures)?])
 }
 
 /// The mean of each measure, and then the filters for which a peer is ahead.
-pub(super) fn repeated(run: &Run<'_>) -> anyhow::Result<Content> {
-    let (plain, compressed) = (run.rows("query"), run.rows("query-deflate"));
+pub(super) fn repeated(run: &[Group<'_>]) -> anyhow::Result<Vec<Grid>> {
+    let (plain, compressed) = (Rows::of(run, "query"), Rows::of(run, "query-deflate"));
     let loads: [(&str, &Rows<'_>, &[Measure]); 3] = [
         ("plain", &plain, &READS),
         ("compressed", &compressed, &READS),
         ("`COUNT`", &plain, &[COUNT]),
     ];
-    let relays = plain.relays();
-    let heads = [&["filters", "measure"], &relays[..], &["ratio", "lowest", "highest"]].concat();
-    let mut table = Table::new(heads, 2);
+    let mut table = Grid::new([&["filters", "measure"], &plain.relays[..], &["ratio"]].concat(), 2);
     let mut lost = Vec::new();
     for (load, rows, measures) in loads {
-        let cases = rows.cases_with(ANSWERS)?;
+        let rows = rows.with(ANSWERS);
         for &measure in measures {
-            let name = format!("{load}: {}", measure.head);
-            let mean = rows.mean(&cases, measure)?.cells_with_range(&relays);
-            table.push([vec![format!("all {}", cases.len()), name.clone()], mean].concat());
-            for case in &cases {
-                let compared = rows.compared(case, measure)?;
-                if compared.is_lost() {
-                    let names = vec![format!("`{case}`"), name.clone()];
-                    lost.push([names, compared.cells_with_range(&relays)].concat());
+            let names = |filters| vec![filters, format!("{load}: {}", measure.head)];
+            table.push([names(format!("all {}", rows.cases.len())), rows.cells(measure)?].concat());
+            for case in &rows.cases {
+                let filter = rows.only(&[case]);
+                if filter.ratio(measure)? < 1.0 {
+                    lost.push([names(format!("`{case}`")), filter.cells(measure)?].concat());
                 }
             }
         }
     }
-    for line in lost {
-        table.push(line);
-    }
-    Ok(Content::of([("means", table)]))
+    table.lines.extend(lost);
+    Ok(vec![table])
 }
 
-pub(super) fn messenger(run: &Run<'_>) -> anyhow::Result<Content> {
-    let rows = run.rows("messenger");
-    Ok(Content::of([("private", rows.compare(&rows.cases_with(ANSWERS)?, &READS)?)]))
+pub(super) fn messenger(run: &[Group<'_>]) -> anyhow::Result<Vec<Grid>> {
+    let rows = Rows::of(run, "messenger");
+    Ok(vec![rows.with(ANSWERS).compare(&READS)?])
 }
 
-pub(super) fn search(run: &Run<'_>) -> anyhow::Result<Content> {
-    let rows = run.rows("search");
-    let p99 = Measure::milliseconds("p99, ms", "latencies.eose.p99_us");
-    let mut searches = Table::new(["case", EOSE.head, p99.head], 1);
-    for case in rows.cases_with(EOSE)? {
-        let p50 = rounded(rows.value(case, OURS, EOSE)?);
-        let p99 = rows.find(case, OURS, p99).map_or("-".to_owned(), rounded);
-        searches.push(vec![format!("`{case}`"), p50, p99]);
-    }
+pub(super) fn search(run: &[Group<'_>]) -> anyhow::Result<Vec<Grid>> {
+    let rows = Rows::of(run, "search");
+    let p99 = Measure::thousands("p99, ms", "latencies.eose.p99_us");
+    let times = [EOSE, Measure { absent: Some("-"), ..p99 }];
+    let searches = rows.with(EOSE).list(["case"], |case, _| [format!("`{case}`")], &times)?;
     let measures = [
         Measure { head: "seconds to build the index", ..SECONDS },
-        Measure::less("CPU, us/note", "figures.cpu_us_per_note"),
-        Measure::less("bytes/note", "figures.bytes_per_note"),
-        Measure::megabytes("memory, MB", "figures.memory_bytes_max"),
+        Measure::new("CPU, us/note", "figures.cpu_us_per_note"),
+        Measure::new("bytes/note", "figures.bytes_per_note"),
+        Measure::millions("memory, MB", "figures.memory_bytes_max"),
     ];
-    let mut index = Table::new(measures.map(|measure| measure.head), 0);
-    let cells = measures.map(|measure| rows.value("index", OURS, measure).map(rounded));
-    index.push(cells.into_iter().collect::<anyhow::Result<_>>()?);
-    Ok(Content::of([("searches", searches), ("search index", index)]))
+    Ok(vec![searches, rows.only(&["index"]).list([], |_, _| [], &measures)?])
 }

@@ -1,38 +1,83 @@
 //! The sections of the page. Each names its own date, commit and machine, so it can be renewed alone.
 
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
-use super::page::{self, MakeContent, Rendered, TEMPLATE};
-use super::plan::{self, Step};
-use super::{SECOND_PEER, headlines, parts, retry};
+use super::page::{self, MakeTables, Rendered, TEMPLATE};
+use super::{headlines, large, parts, plan, queries, subscribers, writes};
 use crate::args::CommonArgs;
-use crate::results::Results;
-use crate::scenario::{Kind, Scenario};
+use crate::groups::distinct;
+use crate::results::{Record, Results, date_and_time};
 use crate::table::Table;
-use crate::{collect, engine, members, report, schedule};
+use crate::{collect, engine, members};
 
 pub(super) struct Section {
     /// For `--only`, and for its folder in a results folder.
     pub(super) name: &'static str,
-    pub(super) heading: &'static str,
-    pub(super) source: Source,
+    heading: &'static str,
+    source: Source,
 }
 
 /// What measures a section.
 #[derive(Clone, Copy)]
-pub(super) enum Source {
-    Scenarios(&'static [Step], MakeContent),
+enum Source {
+    Scenarios(MakeTables),
+    /// Scenarios that get a report, but leave the page as it is.
+    ReportOnly,
     Collecting,
     Members,
     /// The names of `[[bench]]` targets, which are also their placeholders in the template.
     Parts(&'static [&'static str]),
 }
 
+/// In the order of measuring: latencies come early, before large stores keep the disk busy.
+pub(super) const SECTIONS: &[Section] = &[
+    section(
+        "parts",
+        "## Component benchmarks",
+        Source::Parts(&["batch", "compact", "frames", "deflate"]),
+    ),
+    section("observers", "## Cost by number of observers", Source::Parts(&["live"])),
+    section("fanout", "## Fan-out", Source::Scenarios(subscribers::fan_out)),
+    section("churn", "## Subscription churn", Source::Scenarios(subscribers::churn)),
+    section("connections", "## Connections", Source::Scenarios(subscribers::connections)),
+    section("ingest", "### Short bursts", Source::Scenarios(writes::ingest)),
+    section("publish", "## Publishing", Source::Scenarios(writes::publish)),
+    section("transfer", "## Import and size", Source::Scenarios(writes::transfer)),
+    section(
+        "sync-slow",
+        "## Mirroring over a slow network link",
+        Source::Scenarios(writes::slow_link),
+    ),
+    section("messenger", "## Private messages", Source::Scenarios(queries::messenger)),
+    section("search", "## Search", Source::Scenarios(queries::search)),
+    section("apps", "## Queries from memory", Source::Scenarios(queries::apps)),
+    section("day", "## Mixed workload", Source::Scenarios(queries::day)),
+    section("query", "### Repeated filters", Source::Scenarios(queries::repeated)),
+    section("sync", "## Mirroring", Source::Scenarios(writes::mirroring)),
+    section("reconcile", "## Reconciling a nearly full sink", Source::Scenarios(writes::reconcile)),
+    section("disk-apps", "## Queries on a store larger than RAM", Source::Scenarios(large::apps)),
+    section("disk", "## Bulk work on a store larger than RAM", Source::Scenarios(large::bulk_work)),
+    section("growth", "## Ingest as the store grows", Source::Scenarios(large::growth)),
+    section("collecting", "## Collecting", Source::Collecting),
+    section("members", "## Private relay logins and joins", Source::Members),
+];
+
+/// Further names for `--only`, with the heading of the section that covers their workload.
+pub(super) const OFF_PAGE: &[Section] = &[
+    section("visits", "## Queries from memory", Source::ReportOnly),
+    section("first-copy", "## Mirroring", Source::ReportOnly),
+];
+
+const fn section(name: &'static str, heading: &'static str, source: Source) -> Section {
+    Section { name, heading, source }
+}
+
 impl Section {
     pub(super) fn needs_peer(&self) -> bool {
-        matches!(self.source, Source::Scenarios(..) | Source::Collecting)
+        matches!(self.source, Source::Scenarios(..) | Source::ReportOnly | Source::Collecting)
     }
 
     /// Writes its results into a results folder. `events` makes it a trial.
@@ -43,19 +88,8 @@ impl Section {
         common: &CommonArgs,
     ) -> anyhow::Result<()> {
         match self.source {
-            Source::Scenarios(steps, _) => {
-                let scenarios = plan::scenarios(steps)?;
-                let names: Vec<String> = scenarios.iter().map(|one| one.name.clone()).collect();
-                let mut common = args_for(&scenarios, common);
-                common.out = Some(folder.join(self.name));
-                let out = schedule::run(
-                    &scenarios,
-                    &names,
-                    events,
-                    &plan::sync_options(&scenarios[0]),
-                    &common,
-                )?;
-                print!("{}", report::write(&out, &scenarios)?);
+            Source::Scenarios(_) | Source::ReportOnly => {
+                plan::measure_scenarios(self.name, &folder.join(self.name), events, common)?;
             }
             Source::Collecting => _ = plan::measure_collecting(folder, events)?,
             Source::Members => _ = plan::measure_members(folder, events)?,
@@ -64,33 +98,50 @@ impl Section {
         Ok(())
     }
 
-    /// Measures those of its scenarios again that have a failed row.
+    /// If its run failed, sets the results aside and repeats all of it, so that its rows share one commit.
     pub(super) fn retry(&self, folder: &Path, common: &CommonArgs) -> anyhow::Result<()> {
-        let Source::Scenarios(steps, _) = self.source else { return Ok(()) };
-        let Some(folder) = self.find_rows(folder, steps) else { return Ok(()) };
-        let scenarios = plan::scenarios(steps)?;
-        retry::failed_scenarios(&folder, &scenarios, &args_for(&scenarios, common))
-    }
-
-    /// Its own folder, or else the results folder itself if that has its rows.
-    fn find_rows(&self, folder: &Path, steps: &[Step]) -> Option<PathBuf> {
+        let Some(results) = self.results(folder)? else { return Ok(()) };
+        if results.info.complete && results.rows.iter().all(Record::passed) {
+            return Ok(());
+        }
+        // A trial has other sizes than the plan.
+        let events = results.rows.iter().find_map(|row| Some(row.corpus.as_ref()?.events));
         let own = folder.join(self.name);
         if own.exists() {
-            return Some(own);
+            fs::rename(&own, own.with_extension(format!("before-{}", date_and_time())))?;
         }
-        let rows = Results::read(folder).ok()?.rows;
-        let has_rows = |step: &Step| rows.iter().any(|row| row.report.scenario == step.scenario);
-        steps.iter().all(has_rows).then(|| folder.to_owned())
+        self.measure(folder, events, common)
+    }
+
+    /// From its own folder, or else from the results folder itself if that has its scenarios.
+    fn results(&self, folder: &Path) -> anyhow::Result<Option<Results>> {
+        let own = folder.join(self.name);
+        if own.exists() {
+            return Results::read(&own).map(Some);
+        }
+        let Ok(mut results) = Results::read(folder) else { return Ok(None) };
+        let scenarios = plan::scenarios(self.name)?;
+        results.rows.retain(|row| scenarios.iter().any(|one| one.name == row.report.scenario));
+        let found = distinct(results.rows.iter().map(|row| row.report.scenario.as_str())).len();
+        Ok((found > 0 && found == scenarios.len()).then_some(results))
     }
 
     /// `None` if the results folder lacks it. Fails if a result is wrong.
     pub(super) fn render(&self, folder: &Path) -> anyhow::Result<Option<Rendered>> {
         let template = self.find(TEMPLATE)?;
         let values = match self.source {
-            Source::Scenarios(steps, make_content) => {
-                let Some(folder) = self.find_rows(folder, steps) else { return Ok(None) };
-                let (results, scenarios) = (Results::read(&folder)?, plan::scenarios(steps)?);
-                return page::render(template, &results, &scenarios, make_content).map(Some);
+            Source::Scenarios(make_tables) => {
+                let Some(results) = self.results(folder)? else { return Ok(None) };
+                let scenarios = plan::scenarios(self.name)?;
+                return page::render(template, &results, &scenarios, make_tables).map(Some);
+            }
+            Source::ReportOnly => {
+                let Some(results) = self.results(folder)? else { return Ok(None) };
+                ensure!(
+                    results.rows.iter().all(Record::passed),
+                    "a row has failed: see the report"
+                );
+                return Ok(Some(Rendered::default()));
             }
             Source::Collecting => read_tables(folder, &[collect::REAL, collect::SIMULATED])?,
             Source::Members => read_tables(folder, &[members::NAME])?,
@@ -100,20 +151,24 @@ impl Section {
         Ok(text.map(|text| Rendered { text, ..Rendered::default() }))
     }
 
-    /// Its text as a page has it, from its heading to the next one.
-    fn find<'a>(&self, page: &'a str) -> anyhow::Result<&'a str> {
-        let heading = format!("\n## {}\n", self.heading);
-        let start = page.find(&heading).with_context(|| format!("the page lacks {heading:?}"))?;
+    /// Its text as a page has it, from its heading to that of the next section.
+    pub(super) fn find<'a>(&self, page: &'a str) -> anyhow::Result<&'a str> {
+        let start_of = |text: &str, section: &Self| text.find(&format!("\n{}\n", section.heading));
+        let start =
+            start_of(page, self).with_context(|| format!("the page lacks {}", self.heading))?;
         let rest = &page[start + 1..];
-        Ok(rest.find("\n## ").map_or(rest, |end| &rest[..end]))
+        let end = SECTIONS.iter().filter_map(|next| start_of(rest, next)).min();
+        Ok(&rest[..end.unwrap_or(rest.len())])
     }
 
     /// The template with this section new, and with the others as the present page has them.
     /// A section that was never measured is left out.
     pub(super) fn renew(&self, present: &str, new: &Rendered) -> anyhow::Result<String> {
-        let headlines = headlines::replace(headlines::find(present)?, &new.headlines);
+        let table = present.split("\n\n").find(|block| block.starts_with("| workload |"));
+        let headlines =
+            headlines::replace(table.context("the page lacks its headlines")?, &new.headlines);
         let mut page = engine::fill(TEMPLATE, &[("headlines", headlines)]);
-        for section in plan::SECTIONS {
+        for section in SECTIONS {
             let template = section.find(TEMPLATE)?;
             page = if section.name == self.name {
                 page.replacen(template, &new.text, 1)
@@ -125,19 +180,6 @@ impl Section {
         }
         Ok(page)
     }
-}
-
-/// Chooses the relays and the corpus. nosfry has no sync command, so it is left out of mirroring.
-fn args_for(scenarios: &[Scenario], common: &CommonArgs) -> CommonArgs {
-    let mut common = common.clone();
-    if scenarios.iter().any(|scenario| scenario.kind == Kind::Sync) {
-        common.engine.retain(|name| name != SECOND_PEER);
-    }
-    // Relays keep slightly different events of `network-v2`, which would add to the differences.
-    if scenarios.iter().any(|scenario| scenario.name == "reconcile") {
-        common.corpus = "classic-v2".to_owned();
-    }
-    common
 }
 
 /// The tables that the commands of these names have written; `None` if one is not there.
@@ -162,8 +204,8 @@ mod tests {
 
     #[test]
     fn other_sections_stay_as_they_are() {
-        for section in plan::SECTIONS {
-            let text = format!("## {}\n\nnew\n", section.heading);
+        for section in SECTIONS {
+            let text = format!("{}\n\nnew\n", section.heading);
             let Ok(old) = section.find(PAGE) else { continue };
             let expected = PAGE.replacen(old, &text, 1);
             let page = section.renew(PAGE, &Rendered { text, ..Rendered::default() }).unwrap();
@@ -173,7 +215,7 @@ mod tests {
 
     #[test]
     fn absent_section_is_inserted_at_its_place() {
-        for section in plan::SECTIONS {
+        for section in SECTIONS {
             let Ok(text) = section.find(PAGE) else { continue };
             let without = PAGE.replacen(&format!("\n{text}"), "", 1);
             let rendered = Rendered { text: text.to_owned(), ..Rendered::default() };
@@ -183,10 +225,9 @@ mod tests {
 
     #[test]
     fn every_planned_scenario_exists() {
-        for section in plan::SECTIONS {
-            if let Source::Scenarios(steps, _) = section.source {
-                plan::scenarios(steps).unwrap();
-            }
+        for section in SECTIONS.iter().chain(OFF_PAGE) {
+            let is_planned = matches!(section.source, Source::Scenarios(_) | Source::ReportOnly);
+            assert_eq!(plan::scenarios(section.name).unwrap().is_empty(), !is_planned);
         }
     }
 }

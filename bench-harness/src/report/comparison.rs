@@ -1,25 +1,25 @@
 //! A table with a line for each case, in which the relays stand side by side.
 
-use super::Group;
-use crate::figures::PEER;
+use crate::engine::STRFRY;
+use crate::grid::Grid;
+use crate::groups::{Group, distinct};
 use crate::results::number;
 use crate::scenario::{Column, Comparison};
 
-/// The heads and the lines. Ratios are against strfry, or without it against the last relay.
-pub(super) fn table(comparison: &Comparison, groups: &[&Group<'_>]) -> Vec<Vec<String>> {
+/// Ratios are against strfry, or without it against the last relay.
+pub(super) fn table(comparison: &Comparison, groups: &[&Group<'_>]) -> Grid {
     let mut relays = distinct(groups.iter().map(|group| group.engine));
-    relays.sort_by_key(|relay| *relay == PEER);
-    let Some((peer, others)) = relays.split_last() else { return vec![Vec::new()] };
+    relays.sort_by_key(|relay| *relay == STRFRY);
+    let (peer, others) = relays.split_last().expect("a reported scenario has rows");
     let mut heads = vec![comparison.of.head.clone()];
     heads.extend(relays.iter().map(|relay| (*relay).to_owned()));
     heads.extend(others.iter().map(|relay| format!("{peer} / {relay}")));
     heads.extend(comparison.beside.iter().map(|column| column.head.clone()));
-    let mut table = vec![heads];
+    let mut table = Grid::new(heads, 1);
     for case in distinct(groups.iter().map(|group| group.case)) {
         let find = |relay: &str| groups.iter().find(|one| one.case == case && one.engine == relay);
-        let value = |relay: &str, column: &Column| {
-            Some(find(relay)?.spread(&column.value)?.median * column.scale)
-        };
+        let value =
+            |relay: &str, column: &Column| Some(find(relay)?.median(&column.value)? * column.scale);
         let cell = |relay: &str, column: &Column| match value(relay, column) {
             Some(value) => number(value, column.digits),
             None if find(relay).and_then(|group| group.failure()).is_some() => "error".to_owned(),
@@ -42,15 +42,4 @@ pub(super) fn table(comparison: &Comparison, groups: &[&Group<'_>]) -> Vec<Vec<S
         table.push(cells);
     }
     table
-}
-
-/// In the order in which they come first.
-fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    let mut distinct = Vec::new();
-    for name in names {
-        if !distinct.contains(&name) {
-            distinct.push(name);
-        }
-    }
-    distinct
 }

@@ -1,7 +1,8 @@
 //! The table of `zeolite-bench sync`: a line for each source, sink and method.
 
-use super::Group;
-use crate::figures::PEER;
+use crate::engine::STRFRY;
+use crate::grid::Grid;
+use crate::groups::Group;
 use crate::results::number;
 use crate::sync::split_case;
 
@@ -25,7 +26,7 @@ pub(super) const LEGEND: &str =
     "The ratio is a row's speed divided by the speed of strfry → strfry, if that was measured.";
 
 /// `None` unless all rows belong to the scenarios of that command.
-pub(super) fn table(groups: &[&Group<'_>]) -> Option<Vec<Vec<String>>> {
+pub(super) fn table(groups: &[&Group<'_>]) -> Option<Grid> {
     if groups.is_empty() {
         return None;
     }
@@ -34,7 +35,7 @@ pub(super) fn table(groups: &[&Group<'_>]) -> Option<Vec<Vec<String>>> {
     let mut heads = vec!["source → sink", "method"];
     heads.extend(columns.iter().map(|(head, ..)| *head));
     heads.push("ratio");
-    let mut table = vec![heads.into_iter().map(str::to_owned).collect()];
+    let mut table = Grid::new(heads, 2);
     let mut groups = groups.to_vec();
     groups.sort_by_key(|group| split_case(group.case).1);
     for group in &groups {
@@ -47,8 +48,8 @@ pub(super) fn table(groups: &[&Group<'_>]) -> Option<Vec<Vec<String>>> {
             for (_, path, scale, digits) in &columns {
                 cells.push(cell(value(group, path).map(|value| value * scale), *digits));
             }
-            let case = format!("{PEER}{pass}");
-            let baseline = groups.iter().find(|other| other.case == case && other.engine == PEER);
+            let case = format!("{STRFRY}{pass}");
+            let baseline = groups.iter().find(|other| other.case == case && other.engine == STRFRY);
             cells.push(cell(baseline.and_then(|baseline| ratio(group, baseline)), 2));
         }
         table.push(cells);
@@ -73,7 +74,7 @@ fn ratio(group: &Group<'_>, baseline: &Group<'_>) -> Option<f64> {
 }
 
 fn value(group: &Group<'_>, path: &str) -> Option<f64> {
-    group.spread(path).map(|spread| spread.median).or((path == MISSING).then_some(0.0))
+    group.median(path).or((path == MISSING).then_some(0.0))
 }
 
 fn cell(value: Option<f64>, digits: usize) -> String {

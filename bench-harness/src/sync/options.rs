@@ -60,6 +60,9 @@ pub(crate) struct SyncSetup {
     /// Whether `--mechanism` was given.
     #[arg(skip)]
     pub(crate) has_mechanism: bool,
+    /// A relay that is only measured as a sink in the first round.
+    #[arg(skip)]
+    pub(crate) single_round_sink: Option<&'static str>,
     /// Only measure pairings with this relay as the source
     #[arg(long, value_name = "NAME")]
     pub(crate) source: Option<String>,

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::support::{BENCH, Rig, assert_success};
-use serde_json::json;
-use zeolite_bench::results::{Folder, RunInfo};
+use serde_json::{Value, json};
+use zeolite_bench::results::{Folder, Identity, Results, RunInfo};
 
 const README: &str = include_str!("../../../README.md");
 const PAGE: &str = include_str!("../../../docs/benchmarks/README.md");
@@ -22,27 +22,130 @@ fn blocks(text: &str) -> impl Iterator<Item = &str> {
     text.split("\n\n").map(str::trim_end)
 }
 
-fn performance_section() -> &'static str {
-    let (_, rest) = README.split_once("\n## Performance\n").unwrap();
-    rest.split("\n## ").next().unwrap()
+/// Runs `figures` on a copy of the sources' two pages, with these results of one section. Returns the
+/// new README.
+fn renew_readme(page: &str, section: &str, rows: &[Value]) -> String {
+    let rig = Rig::new();
+    fs::create_dir_all(rig.path("docs/benchmarks")).unwrap();
+    fs::write(rig.path("docs/benchmarks/README.md"), page).unwrap();
+    fs::write(rig.path("README.md"), README).unwrap();
+    let mut folder = Folder::create(&rig.path("out").join(section)).unwrap();
+    let mut info = RunInfo { complete: true, ..RunInfo::default() };
+    info.engines = ["zeolite", "strfry"].map(identity).to_vec();
+    info.machine.commit = Some("abc".to_owned());
+    folder.describe(&info).unwrap();
+    for row in rows {
+        folder.append(&serde_json::from_value(row.clone()).unwrap()).unwrap();
+    }
+    let mut figures = Command::new(BENCH);
+    figures.current_dir(rig.path("")).args(["figures", "--from", "out", "--only", section]);
+    assert_success(&figures.output().unwrap());
+    fs::read_to_string(rig.path("README.md")).unwrap()
 }
 
+fn identity(name: &str) -> Identity {
+    Identity { name: name.to_owned(), version: format!("{name}-relay 9.9"), ..Identity::default() }
+}
+
+fn sync_row(scenario: &str, case: &str, sink: &str, round: u32, seconds: f64) -> Value {
+    let figures = json!({
+        "events": 600, "seconds": seconds, "events_per_s": 600.0 / seconds, "down_bytes": 1,
+        "up_bytes": 1, "sink_cpu_us_per_event": 7, "source_cpu_us_per_event": 8,
+    });
+    json!({
+        "engine": identity(sink),
+        "corpus": {"shape": "network-v2", "events": 700, "fingerprint": ""},
+        "round": round,
+        "report": {"scenario": scenario, "case": case, "figures": figures},
+        "usage": {"anonymous_peak_bytes": 9_000_000},
+    })
+}
+
+/// These two sections are not on the page, so they only cause the README to be generated again.
 #[test]
 fn readme_tables_and_captions_match_the_page() {
-    let is_generated = |block: &&str| block.starts_with('|') || block.starts_with("**");
-    let generated: Vec<&str> = blocks(performance_section()).filter(is_generated).collect();
     for start in [
         "| workload |",
+        "**Machine and commit:**",
         "**Delivery latency**",
         "| each event goes to |",
         "**Sync throughput**",
         "| source → sink |",
     ] {
-        assert!(generated.iter().any(|block| block.starts_with(start)), "no block {start}");
+        assert!(blocks(README).any(|block| block.starts_with(start)), "no block {start}");
     }
-    for block in generated {
-        assert!(blocks(PAGE).any(|own| own == block), "run `just figures`:\n{block}");
+    for section in ["visits", "first-copy"] {
+        assert_eq!(renew_readme(PAGE, section, &[]), README, "run `just figures`");
     }
+}
+
+#[test]
+fn readme_names_one_machine_and_commit_only_if_all_its_sections_share_them() {
+    let uniform = PAGE.lines().map(|line| match line.split(' ').next() {
+        Some("Measured") => "Measured on Monday at commit abc, on 2 cores of X.",
+        Some("Relays:") => "Relays: zeolite-relay 9.9 (store format 9).",
+        _ => line,
+    });
+    let uniform = uniform.collect::<Vec<_>>().join("\n");
+    for (old, new, expected) in [
+        ("abc,", "abc,", "all figures are from 9.9 at `abc`, on 2 cores of X.\n"),
+        ("abc,", "def,", "queries (9.9 at `def`),\n  mirroring (9.9 at `abc`)"),
+        ("of X", "of Y", "- On 2 cores of Y:\n  queries (9.9 at `abc`).\n"),
+    ] {
+        let readme = renew_readme(&uniform.replacen(old, new, 1), "visits", &[]);
+        assert!(readme.contains(expected), "{readme}");
+        assert_eq!(readme.contains("all figures are from"), old == new);
+    }
+}
+
+#[test]
+fn readme_has_a_narrow_sync_table_and_says_that_strfry_sinks_ran_once() {
+    let mut rows = vec![sync_row("sync", "strfry", "strfry", 0, 60.0)];
+    for scenario in ["sync", "sync-paged", "sync-auto"] {
+        for (round, seconds) in [(0, 9.0), (1, 2.0), (2, 3.0)] {
+            rows.push(sync_row(scenario, "strfry", "zeolite", round, seconds));
+        }
+    }
+    let readme = renew_readme(PAGE, "sync", &rows);
+    for expected in [
+        "median of 3 rounds, except that strfry sinks ran once.",
+        "\n| strfry → zeolite | NIP-77 | 0 | 3.00 | 200 | 7.00 | 9.00 |\n",
+        "| higher | 200 | 10.0 | - | 20.0 | 1 |\n",
+        "mirroring (9.9 at `abc`)",
+    ] {
+        assert!(readme.contains(expected), "{expected}: {readme}");
+    }
+}
+
+#[test]
+fn headline_of_the_slow_link_is_the_repeat_from_strfry() {
+    let mut rows = Vec::new();
+    for (case, seconds) in [("strfry", 9.0), ("zeolite, repeat", 1.0), ("strfry, repeat", 2.0)] {
+        rows.push(sync_row("sync-slow", case, "zeolite", 0, seconds));
+        rows.push(sync_row("sync-slow", case, "strfry", 0, 3.0));
+    }
+    let readme = renew_readme(PAGE, "sync-slow", &rows);
+    assert!(readme.contains("link | lower | 2.00 | 3.00 | - | 1.50 | 1 |\n"), "{readme}");
+    assert_eq!(readme.matches("| Repeat sync:").count(), 1);
+}
+
+#[test]
+fn retry_repeats_only_failed_sections_and_keeps_their_earlier_results() {
+    let rig = Rig::new();
+    write_apps(&rig.path("out/apps"), 1);
+    let figures = |flags: &[&str]| {
+        let mut figures = Command::new(BENCH);
+        figures.current_dir(root()).arg("figures").arg("--docs").arg(rig.path("docs"));
+        figures.envs(
+            ["ZEOLITE_RELAY_BIN", "STRFRY_BIN", "NOSFRY_BIN"].map(|name| (name, "/bin/false")),
+        );
+        let output = figures.args(flags).arg(rig.path("out")).output().unwrap();
+        assert!(output.stderr.ends_with(b"--only churn\n"), "{output:?}");
+        Results::read(&rig.path("out/churn")).unwrap().rows.len()
+    };
+    let first = figures(&["--only", "churn", "--rounds", "1", "--out"]);
+    assert_eq!(figures(&["--retry", "--rounds", "2", "--from"]), 2 * first);
+    assert_eq!(fs::read_dir(rig.path("out")).unwrap().count(), 3);
 }
 
 #[test]
@@ -244,7 +347,7 @@ fn value_is_called_a_median_only_with_several_rounds() {
         figures.arg("--docs").arg(rig.path("docs")).arg("--from").arg(rig.path("out"));
         assert_success(&figures.output().unwrap());
         let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
-        let apps = page.split("\n## ").find(|section| section.contains("at commit abc")).unwrap();
+        let apps = page.split("\n##").find(|section| section.contains("at commit abc")).unwrap();
         assert!(apps.contains(sentence), "{apps}");
         assert_eq!(apps.contains("median"), rounds > 1, "{apps}");
     }

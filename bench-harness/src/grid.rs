@@ -1,0 +1,52 @@
+//! A table of text, for Markdown or the terminal.
+
+pub(crate) struct Grid {
+    /// The first line has the column headings.
+    pub(crate) lines: Vec<Vec<String>>,
+    /// The number of leading columns that hold names. The others hold numbers.
+    pub(crate) names: usize,
+}
+
+impl Grid {
+    pub(crate) fn new(heads: impl IntoIterator<Item = impl Into<String>>, names: usize) -> Self {
+        Self { lines: vec![heads.into_iter().map(Into::into).collect()], names }
+    }
+
+    pub(crate) fn push(&mut self, cells: impl IntoIterator<Item = impl Into<String>>) {
+        self.lines.push(cells.into_iter().map(Into::into).collect());
+    }
+
+    pub(crate) fn markdown(&self) -> String {
+        let mut lines: Vec<String> =
+            self.lines.iter().map(|cells| format!("| {} |", cells.join(" | "))).collect();
+        let numbers = self.lines[0].len() - self.names;
+        lines.insert(1, "|---".repeat(self.names) + &"|---:".repeat(numbers) + "|");
+        lines.join("\n")
+    }
+
+    pub(crate) fn aligned(&self) -> String {
+        let (table, names) = (&self.lines, self.names);
+        let columns = table[0].len();
+        // An error takes the place of all numbers and may be longer than they are.
+        let width = |at: usize| {
+            let lines = table.iter().filter(|line| at < names || line.len() == columns);
+            lines.map(|line| line[at].chars().count()).max().unwrap_or(0)
+        };
+        let widths: Vec<usize> = (0..columns).map(width).collect();
+        let mut text = String::new();
+        for line in table {
+            for (at, cell) in line.iter().enumerate() {
+                // A table without columns of numbers has none for an error.
+                let width = widths.get(at).copied().unwrap_or(0);
+                text += &if at < names {
+                    format!("{cell:width$}  ")
+                } else {
+                    format!("{cell:>width$}  ")
+                };
+            }
+            text.truncate(text.trim_end_matches(' ').len());
+            text.push('\n');
+        }
+        text
+    }
+}
