@@ -192,20 +192,16 @@ impl<'a> Bench<'a> {
         if let Some(filled) = self.filled.get(&key) {
             return Ok(Rc::clone(filled));
         }
-        let is_empty = part.is_empty();
         let suffix =
             if part == WHOLE { String::new() } else { format!("-{}-to-{}", part.start, part.end) };
-        let instance = if is_empty {
-            self.empty(installed)?
+        let (instance, ids) = if part.is_empty() {
+            // Not every engine exports a store that was never opened.
+            (self.empty(installed)?, OnceCell::from(Rc::default()))
         } else {
-            self.filled_by(installed, corpus, &suffix, |store| self.import(store, corpus, &part))?
+            let import = |store: &Instance<'_>| self.import(store, corpus, &part);
+            (self.filled_by(installed, corpus, &suffix, import)?, OnceCell::new())
         };
-        let filled = Rc::new(Filled {
-            instance,
-            is_empty,
-            is_cached: Cell::new(false),
-            ids: OnceCell::new(),
-        });
+        let filled = Rc::new(Filled { instance, is_cached: Cell::new(false), ids });
         self.filled.insert(key, Rc::clone(&filled));
         Ok(filled)
     }
@@ -300,7 +296,6 @@ impl<'a> Bench<'a> {
 #[derive(Debug)]
 pub struct Filled<'a> {
     instance: Instance<'a>,
-    is_empty: bool,
     /// Whether this run has read the store into the page cache, and not evicted it since.
     is_cached: Cell<bool>,
     ids: OnceCell<Rc<Ids>>,
@@ -311,8 +306,7 @@ impl Filled<'_> {
         if let Some(ids) = self.ids.get() {
             return Ok(Rc::clone(ids));
         }
-        // Not every engine exports a store that was never opened.
-        let ids = if self.is_empty { Ids::new() } else { export_ids(&self.instance)? };
+        let ids = export_ids(&self.instance)?;
         Ok(Rc::clone(self.ids.get_or_init(|| Rc::new(ids))))
     }
 }

@@ -99,7 +99,7 @@ fn measure(bench: &Bench<'_>, args: &CollectArgs, out: &Path) -> anyhow::Result<
     let times = race::run(bench, &engines, &mut relays, &world)?;
     let mut network = relays.behind_meter(world)?;
     let collector = Collector::new(bench, &network.world)?;
-    let first = network.first_run(&collector, &mut table)?;
+    let (_, first) = network.first_run(&collector, &mut table)?;
     table.rows.extend(times);
     table.rows.push(network.restart(&collector, &first)?);
     table.rows.extend(network.one_more_follow(&collector)?);

@@ -24,7 +24,6 @@ use crate::corpus::{Corpus, export_ids};
 use crate::engine::{self, Installed};
 use crate::generator;
 use crate::instance::{Instance, disk_bytes, files_in};
-use crate::load::memory_bytes;
 use crate::outcome::{Outcome, error_row, row};
 use crate::process::Launcher;
 use crate::scenario::{AGED, Mechanism, Scenario};
@@ -78,7 +77,7 @@ pub(crate) fn run<'a>(
     let rows = Rows {
         launcher: bench.launcher.clone(),
         scratch: tempfile::tempdir_in(corpus.path.parent().context("a corpus is in a folder")?)?,
-        memory_bytes: memory_bytes(&store, memory_percent)?,
+        memory_bytes: store.memory_bytes(memory_percent)?,
         corpus: corpus.clone(),
         time_max: Duration::from_secs(scenario.timeout_s),
     };

@@ -2,9 +2,7 @@
 //! section after the other.
 //!
 //! ```text
-//! plan --> section: measure --> results folder --> page (figures.md.in) --> docs/benchmarks
-//!                                                  ^                    +--> tables of README.md
-//!                    queries, writes, subscribers -+
+//! plan --> results folder --> tables, headlines --> page (figures.md.in) --> readme
 //! ```
 
 mod headlines;

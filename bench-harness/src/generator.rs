@@ -72,11 +72,13 @@ pub(crate) fn drive(
     corpus: &Path,
     driver: &[&str],
 ) -> anyhow::Result<Vec<Report>> {
+    // The instance may be on a disk that is being measured.
+    let dir = tempfile::tempdir()?;
     let relay = instance.start()?;
     let (url, pid) = (instance.url(), relay.id().to_string());
     let target = ["run", "--url", &url, "--pid", &pid, "--silence-s", SILENCE_S];
     let corpus = ["--corpus", &corpus.to_string_lossy()];
-    let rows = run(launcher, &[&target, driver, &corpus].concat(), instance.dir());
+    let rows = run(launcher, &[&target, driver, &corpus].concat(), dir.path());
     relay.stop();
     rows
 }

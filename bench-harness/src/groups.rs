@@ -1,5 +1,7 @@
 //! Combines the rounds of a run.
 
+use std::collections::BTreeSet;
+
 use crate::results::{CorpusId, Record, Spread, number};
 use crate::scenario::Column;
 
@@ -17,21 +19,14 @@ pub struct Group<'a> {
 
 /// All groups, by case, in the order in which they were measured first.
 pub fn groups(rows: &[Record]) -> Vec<Group<'_>> {
-    let mut groups: Vec<Group<'_>> = Vec::new();
-    for row in rows {
-        let (scenario, case) = (row.report.scenario.as_str(), row.report.case.as_str());
-        let engine = row.engine.name.as_str();
-        let is_own = |group: &&mut Group<'_>| {
-            (group.scenario, group.case, group.engine) == (scenario, case, engine)
-        };
-        match groups.iter_mut().find(is_own) {
-            Some(group) => group.rows.push(row),
-            None => {
-                // Behind the last group of its case.
-                let is_case = |group: &Group<'_>| (group.scenario, group.case) == (scenario, case);
-                let at = groups.iter().rposition(is_case).map_or(groups.len(), |at| at + 1);
-                groups.insert(at, Group { scenario, case, engine, rows: vec![row] });
-            }
+    let cases = rows.iter().map(|row| (row.report.scenario.as_str(), row.report.case.as_str()));
+    let mut groups = Vec::new();
+    for (scenario, case) in distinct(cases) {
+        let own =
+            rows.iter().filter(|row| row.report.scenario == scenario && row.report.case == case);
+        for engine in distinct(own.clone().map(|row| row.engine.name.as_str())) {
+            let rows = own.clone().filter(|row| row.engine.name == engine).collect();
+            groups.push(Group { scenario, case, engine, rows });
         }
     }
     groups
@@ -98,15 +93,10 @@ impl<'a> Group<'a> {
     }
 }
 
-/// In the order in which they come first.
-pub(crate) fn distinct<'a>(names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    let mut distinct = Vec::new();
-    for name in names {
-        if !distinct.contains(&name) {
-            distinct.push(name);
-        }
-    }
-    distinct
+/// Drops repeats, and keeps the order.
+pub(crate) fn distinct<T: Copy + Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut seen = BTreeSet::new();
+    items.filter(|item| seen.insert(*item)).collect()
 }
 
 pub(crate) fn corpus_of<'a>(groups: &[&Group<'a>]) -> Option<&'a CorpusId> {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use zeolite_loadgen::report::Report;
 
 use crate::instance::Instance;
@@ -12,8 +12,6 @@ use crate::process::{Process, Sample, Samples};
 /// pause between two commits of zeolite's indexer.
 const IDLE_CPU_S: f64 = 0.05;
 const IDLE_MS: u64 = 2500;
-
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Indexing a million notes for search takes about a minute.
 const WAIT_MAX: Duration = Duration::from_secs(900);
@@ -27,19 +25,10 @@ pub(crate) fn wait(
     relay: &mut Process,
     samples: &mut Samples,
 ) -> anyhow::Result<Option<Sample>> {
-    let start = Instant::now();
-    while start.elapsed() < WAIT_MAX {
-        ensure!(!instance.is_interrupted(), "interrupted");
-        ensure!(relay.exit_status().is_none(), "the relay died\n{}", relay.last_words());
-        samples.add(relay.id());
-        if let Some(sample) = idle_since(&samples.0)
-            && !is_indexing(instance)
-        {
-            return Ok(Some(sample));
-        }
-        std::thread::sleep(SAMPLE_INTERVAL);
-    }
-    Ok(None)
+    relay.watch(WAIT_MAX, |pid| {
+        samples.add(pid);
+        idle_since(&samples.0).filter(|_| !is_indexing(instance))
+    })
 }
 
 fn idle_since(samples: &[Sample]) -> Option<Sample> {

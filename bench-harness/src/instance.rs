@@ -23,6 +23,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// For one attempt. A relay that accepts and says nothing is asked again.
 const HANDSHAKE_MAX: Duration = Duration::from_millis(500);
 
+/// A share of a small store would not be enough to start a relay.
+const MEMORY_BYTES_MIN: u64 = 128 << 20;
+
 /// For the answer of a relay under load.
 const GET_MAX: Duration = Duration::from_secs(60);
 
@@ -120,6 +123,11 @@ impl<'a> Instance<'a> {
 
     pub(crate) fn is_interrupted(&self) -> bool {
         self.launcher.is_interrupted()
+    }
+
+    /// A memory limit that is a share of the store's size.
+    pub(crate) fn memory_bytes(&self, percent: u64) -> anyhow::Result<u64> {
+        Ok(MEMORY_BYTES_MIN.max(self.store_bytes()? * percent / 100))
     }
 
     /// Limits the memory of the processes that it starts from now on.

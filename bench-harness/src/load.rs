@@ -19,9 +19,6 @@ use crate::scenario::{CorpusChoice, Run, Scenario};
 /// For a relay that has closed its sockets to end.
 const DEATH_MAX: Duration = Duration::from_millis(500);
 
-/// A share of a small store would not be enough to start a relay.
-const MEMORY_BYTES_MIN: u64 = 128 << 20;
-
 pub fn run<'a>(
     bench: &mut Bench<'a>,
     scenario: &Scenario,
@@ -136,12 +133,7 @@ fn prepare<'a>(
         bench.empty(installed)?
     };
     if let Some(percent) = choice.memory_percent {
-        instance.limit_memory(memory_bytes(&instance, percent)?)?;
+        instance.limit_memory(instance.memory_bytes(percent)?)?;
     }
     Ok(instance)
-}
-
-/// The memory limit for an instance: a share of its store's size.
-pub(crate) fn memory_bytes(instance: &Instance<'_>, percent: u64) -> anyhow::Result<u64> {
-    Ok(MEMORY_BYTES_MIN.max(instance.store_bytes()? * percent / 100))
 }

@@ -90,7 +90,9 @@ struct Cost {
 /// The process comes before its directory, so that it is dropped first.
 struct PrivateRelay<'a> {
     process: Process,
-    instance: Instance<'a>,
+    _instance: Instance<'a>,
+    /// The information document (NIP-11).
+    document: Value,
     target: Target,
     members: &'a [Author],
     /// The id of the one note that all members ask for.
@@ -123,8 +125,9 @@ impl<'a> PrivateRelay<'a> {
         progress.finish_and_clear();
         Ok(Self {
             note: clients::post(&target, &members[0])?,
+            document: serde_json::from_str(&instance.get("/", "application/nostr+json")?)?,
             process,
-            instance,
+            _instance: instance,
             target,
             members,
             logins: Cost::default(),
@@ -155,8 +158,8 @@ impl<'a> PrivateRelay<'a> {
 
     /// Waits for a signed list that names only members, and at least as many as the small relay has.
     fn await_list(&self) -> anyhow::Result<MemberList> {
-        let document = self.document()?;
-        let own_key = PubKey::from_hex(document["self"].as_str().context("the relay has no key")?)?;
+        let own_key = self.document["self"].as_str().context("the relay has no key")?;
+        let own_key = PubKey::from_hex(own_key)?;
         let members: HashSet<PubKey> = self.members.iter().map(|it| it.pubkey).collect();
         let start = Instant::now();
         loop {
@@ -171,14 +174,9 @@ impl<'a> PrivateRelay<'a> {
         }
     }
 
-    /// The information document (NIP-11).
-    fn document(&self) -> anyhow::Result<Value> {
-        Ok(serde_json::from_str(&self.instance.get("/", "application/nostr+json")?)?)
-    }
-
     /// Gives the row, and the list that it describes.
     fn list_row(&self) -> anyhow::Result<(Row, MemberList)> {
-        let limit = self.document()?["limitation"]["max_message_length"].as_u64();
+        let limit = self.document["limitation"]["max_message_length"].as_u64();
         let limit = usize::try_from(limit.context("the relay names no limit for messages")?)?;
         let list = self.await_list()?;
         let row = Row::new(

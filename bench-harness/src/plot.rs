@@ -71,16 +71,12 @@ pub fn draw(plot: &Plot, groups: &[&Group<'_>]) -> anyhow::Result<Option<String>
 }
 
 fn against_parameter(groups: &[&Group<'_>], x: &str, y: &str, scale: f64) -> Vec<Line> {
-    let mut lines: Vec<Line> = Vec::new();
-    for group in groups {
-        let (Some(x), Some(y)) = (group.spread(x), group.spread(y)) else { continue };
-        let point = (x.median, y.median * scale);
-        match lines.iter_mut().find(|(name, _)| name == group.engine) {
-            Some((_, points)) => points.push(point),
-            None => lines.push((group.engine.to_owned(), vec![point])),
-        }
-    }
-    lines
+    let line = |engine: &str| {
+        let own = groups.iter().filter(|group| group.engine == engine);
+        let points = own.filter_map(|group| Some((group.median(x)?, group.median(y)? * scale)));
+        (engine.to_owned(), points.collect())
+    };
+    distinct(groups.iter().map(|group| group.engine)).into_iter().map(line).collect()
 }
 
 #[derive(Clone)]

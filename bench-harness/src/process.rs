@@ -218,6 +218,23 @@ impl Process {
         }
     }
 
+    /// Calls `probe` with the id of a process that must keep running, until it returns a value.
+    pub(crate) fn watch<T>(
+        &mut self,
+        time_max: Duration,
+        mut probe: impl FnMut(u32) -> Option<T>,
+    ) -> anyhow::Result<Option<T>> {
+        let start = Instant::now();
+        while start.elapsed() < time_max {
+            if let Some(value) = probe(self.id()) {
+                return Ok(Some(value));
+            }
+            let has_ended = self.succeeds_within(SAMPLE_INTERVAL.try_into()?)?;
+            ensure!(!has_ended, "the {} ended by itself\n{}", self.name, self.last_words());
+        }
+        Ok(None)
+    }
+
     /// SIGKILL, as in a crash.
     pub fn kill(&mut self) {
         // An error means that nothing is left to kill.

@@ -135,15 +135,10 @@ fn comparisons(scenario: &Scenario, groups: &[&Group<'_>]) -> String {
 }
 
 fn terminal_table(scenario: &Scenario, groups: &[&Group<'_>]) -> String {
-    let mut shown = Vec::new();
-    let mut room = TERMINAL_COLUMNS;
+    let mut shown: Vec<&Column> = Vec::new();
     for column in columns(scenario, groups).filter(|column| !column.is_parameter()) {
-        if room == 0 {
-            break;
-        }
-        shown.push(column);
-        if !column.optional {
-            room -= 1;
+        if shown.iter().filter(|column| !column.optional).count() < TERMINAL_COLUMNS {
+            shown.push(column);
         }
     }
     let table = table(scenario, groups, &shown, false);

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{bail, ensure};
+use zeolite_loadgen::report::{Report, Status};
 
 use crate::args::CommonArgs;
 use crate::bench::{Bench, progress_bar};
@@ -121,17 +122,18 @@ fn plan<'a>(
             let Some(set) = names.iter().find(|name| scenario.is_in(name)) else { continue };
             let limit = scenario.corpus.as_ref().and_then(|choice| choice.memory_percent);
             let is_limited = limit.is_some() || scenario.name == GROWTH;
+            let mut skip = |relays: &str, reason: &str| {
+                if round == 0 {
+                    let name = format!("{} of {relays}", scenario.name);
+                    left_out.push(Skipped { name, reason: reason.to_owned() });
+                }
+            };
             let mut able = Vec::new();
             for engine in engines {
-                let reason = engine.engine.why_unsupported(scenario);
-                let reason = reason.map(|reason| format!("unsupported: {reason}"));
-                match reason.or(no_limit.clone().filter(|_| is_limited)) {
-                    None => able.push(engine),
-                    Some(reason) if round == 0 => {
-                        let name = format!("{} of {}", scenario.name, engine.name());
-                        left_out.push(Skipped { name, reason });
-                    }
-                    Some(_) => {}
+                match (engine.engine.why_unsupported(scenario), &no_limit) {
+                    (Some(reason), _) => skip(engine.name(), &format!("unsupported: {reason}")),
+                    (None, Some(reason)) if is_limited => skip(engine.name(), reason),
+                    _ => able.push(engine),
                 }
             }
             // The relay that comes second finds a warm machine.
@@ -162,13 +164,10 @@ fn plan<'a>(
                     sinks.retain(|sink| round == 0 || asked.single_round_sink != Some(sink.name()));
                     for source in named(&able, only_source) {
                         for &sink in &sinks {
-                            if let Some(setup) = sync_setup(scenario, asked, source, sink) {
-                                add(sink, Task::SyncFrom(source, setup));
-                            } else if round == 0 {
-                                let pair = [source.name(), sink.name()].join(" → ");
-                                let name = format!("{} of {pair}", scenario.name);
-                                let reason = "unsupported: no sync command for this method";
-                                left_out.push(Skipped { name, reason: reason.to_owned() });
+                            let pair = [source.name(), sink.name()].join(" → ");
+                            match sync_setup(scenario, asked, source, sink) {
+                                Some(setup) => add(sink, Task::SyncFrom(source, setup)),
+                                None => skip(&pair, "unsupported: no sync command for this method"),
                             }
                         }
                     }
@@ -222,21 +221,20 @@ impl<'a> Measurement<'a> {
             Outcome { rows: vec![(row, None)], ..Outcome::default() }
         });
         let public = |text: String| bench.without_paths(self.engine, &text);
-        let record = |(mut report, usage): (zeolite_loadgen::report::Report, _)| {
+        let record = |(mut report, usage): (Report, _)| {
             report.scenario.clone_from(&self.scenario.name);
             report.error = report.error.map(public);
-            let mut record = Record {
+            let stderr =
+                outcome.stderr.clone().filter(|_| report.status != Status::Passed).map(public);
+            let corpus = outcome.corpus.clone();
+            Record {
                 engine: self.engine.identity(),
-                corpus: outcome.corpus.clone(),
+                corpus,
                 round: self.round,
                 report,
                 usage,
-                stderr: None,
-            };
-            if !record.passed() {
-                record.stderr = outcome.stderr.clone().map(public);
+                stderr,
             }
-            record
         };
         outcome.rows.into_iter().map(record).collect()
     }

@@ -146,7 +146,7 @@ pub(crate) fn describe(mut report: Report, case: &str, setup: &SyncSetup) -> Rep
     let options = &setup.options;
     report.case = case.to_owned();
     report.params.insert("mechanism".to_owned(), format!("{:?}", options.mechanism).into());
-    report.params.insert("direction".to_owned(), direction_name(options).into());
+    report.params.insert("direction".to_owned(), options.direction_name().into());
     if let Some(round_trip_ms) = options.round_trip_ms {
         report.params.insert("round_trip_ms".to_owned(), round_trip_ms.into());
     }
@@ -162,10 +162,6 @@ pub(crate) fn describe(mut report: Report, case: &str, setup: &SyncSetup) -> Rep
 /// The source's name, and the suffix that marks a repeat.
 pub(crate) fn split_case(case: &str) -> (&str, &str) {
     case.split_at(case.trim_end_matches(REPEAT).len())
-}
-
-fn direction_name(options: &SyncOptions) -> String {
-    format!("{:?}", options.direction).to_lowercase()
 }
 
 /// The private events of the corpus that a relay does not return when asked for their ids.
@@ -247,7 +243,7 @@ impl Pair<'_> {
         let address = self.line.as_ref().map_or(remote.address(), Line::address);
         let url = format!("ws://{address}");
         let start = Instant::now();
-        let mut command = local.sync(options.mechanism, &url, &direction_name(options), &[])?;
+        let mut command = local.sync(options.mechanism, &url, &options.direction_name(), &[])?;
         let time_max = Duration::from_secs(self.scenario.timeout_s);
         let mut stall =
             StallWatch::new(vec![command.id(), relay_pid], self.line.as_ref(), time_max);

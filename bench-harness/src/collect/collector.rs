@@ -3,10 +3,9 @@
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::process::Stdio;
-use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail, ensure};
+use anyhow::ensure;
 use procfs::process::FDTarget;
 use serde_json::Value;
 use zeolite_loadgen::world::{INDEXER, PubKey, World};
@@ -19,8 +18,6 @@ use crate::process::{self, Process};
 
 /// For one collection, on a machine that is much slower than usual.
 pub(super) const TIME_MAX: Duration = Duration::from_secs(900);
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The file that takes the program's reports, one JSON object a line.
 const REPORTS: &str = "reports.jsonl";
@@ -46,13 +43,6 @@ pub(super) struct Finished {
     pub(super) is_success: bool,
     pub(super) summary: Value,
     pub(super) peaks: Peaks,
-}
-
-/// A run without `--once`.
-pub(super) struct Following<'a> {
-    collector: &'a Collector,
-    process: Process,
-    peaks: Peaks,
 }
 
 impl Collector {
@@ -82,14 +72,10 @@ impl Collector {
         export_ids(&self.store)
     }
 
-    pub(super) fn start_once(&self) -> anyhow::Result<Process> {
-        self.spawn(&[self.command.clone(), vec!["--once".to_owned()]].concat())
-    }
-
     /// An incomplete collection is a result. A run that ends without a summary is an error.
     pub(super) fn run_once(&self) -> anyhow::Result<Finished> {
         let start = Instant::now();
-        let mut process = self.start_once()?;
+        let mut process = self.start(&["--once"])?;
         let id = process.id();
         let mut peaks = Peaks::default();
         let status = process.wait(TIME_MAX, || {
@@ -112,62 +98,22 @@ impl Collector {
         Ok(Finished { seconds, last_stored_seconds, is_success: status.success(), summary, peaks })
     }
 
-    /// Starts it, and returns when every upstream has had its first turn.
-    pub(super) fn follow(&self) -> anyhow::Result<Following<'_>> {
-        let process = self.spawn(&self.command)?;
-        let mut following = Following { collector: self, process, peaks: Peaks::default() };
-        let is_live = following.watch(TIME_MAX, |report| report["phase"] == "live")?;
-        ensure!(is_live, "the collector is not live after {} s", TIME_MAX.as_secs());
-        Ok(following)
-    }
-
-    fn spawn(&self, command: &[String]) -> anyhow::Result<Process> {
+    pub(super) fn start(&self, flags: &[&str]) -> anyhow::Result<Process> {
+        let mut command = self.command.clone();
+        command.extend(flags.iter().map(|flag| (*flag).to_owned()));
         let reports = File::create(self.store.dir().join(REPORTS))?;
-        self.store.spawn("collector", command, &[], Stdio::null(), reports)
+        self.store.spawn("collector", &command, &[], Stdio::null(), reports)
     }
 
     /// Null before the first. The last line of a running process may be cut.
-    fn latest_report(&self) -> Value {
+    pub(super) fn latest_report(&self) -> Value {
         let text = fs::read_to_string(self.store.dir().join(REPORTS)).unwrap_or_default();
         text.lines().rev().find_map(|line| serde_json::from_str(line).ok()).unwrap_or_default()
     }
 }
 
-impl Following<'_> {
-    /// The new events of this run so far.
-    pub(super) fn stored(&self) -> anyhow::Result<u64> {
-        self.collector.latest_report()["stored"].as_u64().context("a report has no `stored`")
-    }
-
-    /// Waits for a report that `is_awaited`. False if none comes in time.
-    pub(super) fn watch(
-        &mut self,
-        time_max: Duration,
-        is_awaited: impl Fn(&Value) -> bool,
-    ) -> anyhow::Result<bool> {
-        let start = Instant::now();
-        while start.elapsed() < time_max {
-            ensure!(!self.collector.store.is_interrupted(), "interrupted");
-            if let Some(status) = self.process.exit_status() {
-                bail!("the collector ended by itself: {status}\n{}", self.process.last_words());
-            }
-            self.peaks.sample(self.process.id());
-            if is_awaited(&self.collector.latest_report()) {
-                return Ok(true);
-            }
-            thread::sleep(POLL_INTERVAL);
-        }
-        Ok(false)
-    }
-
-    pub(super) fn stop(self) -> Peaks {
-        self.process.stop();
-        self.peaks
-    }
-}
-
 impl Peaks {
-    fn sample(&mut self, pid: u32) {
+    pub(super) fn sample(&mut self, pid: u32) {
         let private_bytes = process::sample(pid).map_or(0, |sample| sample.anonymous_bytes);
         // A process that has just ended has no descriptors to list.
         *self = self.max(Self { private_bytes, sockets: network_sockets(pid).unwrap_or(0) });

@@ -42,22 +42,20 @@ pub(super) fn run(
     while killed < kills {
         let collector = Collector::new(bench, &world)?;
         let killed_before = killed;
-        loop {
-            if killed == kills {
-                ensure!(collector.run_once()?.is_success, "the run after a kill is incomplete");
-                break;
-            }
+        while killed < kills {
             let delay = whole.mul_f64(rng.random());
             // Dropping the process sends SIGKILL.
-            if !collector.start_once()?.succeeds_within(delay)? {
-                killed += 1;
-                continue;
+            if collector.start(&["--once"])?.succeeds_within(delay)? {
+                if killed == killed_before {
+                    // A whole collection has taken less than this, so later kills would come too late.
+                    whole = delay;
+                }
+                break;
             }
-            if killed == killed_before {
-                // A whole collection has taken less than this, so later kills would come too late.
-                whole = delay;
-            }
-            break;
+            killed += 1;
+        }
+        if killed == kills {
+            ensure!(collector.run_once()?.is_success, "the run after a kill is incomplete");
         }
         if killed > killed_before {
             let stored = collector.stored()?;

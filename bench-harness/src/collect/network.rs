@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::Context;
+use serde_json::Value;
 use zeolite_loadgen::world::{
     self, Delivery, Judgement, Meter, Placed, Purpose, Traffic, World, short_id,
 };
 
-use super::collector::{Collector, Peaks};
+use super::collector::{Collector, Peaks, TIME_MAX};
 use crate::corpus::Ids;
 use crate::results::number;
 use crate::table::{Row, Table, count, megabytes};
@@ -42,18 +43,6 @@ pub(super) struct Network {
     pub(super) upstreams: BTreeMap<usize, Upstream>,
 }
 
-/// The run into an empty store.
-pub(super) struct FirstRun {
-    pub(super) peaks: Peaks,
-    bytes: Bytes,
-}
-
-/// TCP payload of all upstreams, as the collector sees it.
-struct Bytes {
-    received: u64,
-    sent: u64,
-}
-
 /// What became of notes that were published while the collector followed.
 pub(super) struct LivePhase {
     pub(super) peaks: Peaks,
@@ -71,11 +60,12 @@ struct Copies {
 }
 
 impl Network {
+    /// The run into an empty store.
     pub(super) fn first_run(
         &self,
         collector: &Collector,
         table: &mut Table,
-    ) -> anyhow::Result<FirstRun> {
+    ) -> anyhow::Result<(Peaks, Traffic)> {
         eprintln!("Collecting from all relays");
         let run = collector.run_once()?;
         let traffic = self.meter.take();
@@ -121,20 +111,21 @@ impl Network {
                 report["stored"].to_string(),
             ]);
         }
-        Ok(FirstRun { peaks: run.peaks, bytes: Bytes::of(&traffic) })
+        Ok((run.peaks, total(traffic)))
     }
 
-    pub(super) fn restart(&self, collector: &Collector, first: &FirstRun) -> anyhow::Result<Row> {
+    pub(super) fn restart(&self, collector: &Collector, first: &Traffic) -> anyhow::Result<Row> {
         eprintln!("Collecting again");
         let run = collector.run_once()?;
-        let again = Bytes::of(&self.meter.take());
-        let percent = 100.0 * again.total() as f64 / first.bytes.total() as f64;
+        let again = total(self.meter.take());
+        let bytes = |traffic: &Traffic| (traffic.down_bytes + traffic.up_bytes) as f64;
+        let percent = 100.0 * bytes(&again) / bytes(first);
         let result = format!(
             "{percent:.2} %: {} of {} received, {} of {} sent, in {:.1} s",
-            megabytes(again.received),
-            megabytes(first.bytes.received),
-            megabytes(again.sent),
-            megabytes(first.bytes.sent),
+            megabytes(again.down_bytes),
+            megabytes(first.down_bytes),
+            megabytes(again.up_bytes),
+            megabytes(first.up_bytes),
             run.seconds,
         );
         let row = Row::new("bytes of a restart, to those of the first run", result)
@@ -153,9 +144,9 @@ impl Network {
         collector.run_once()?;
         // The new contact list mentions the person, so it is among these.
         let theirs = self.world.concerning(newcomer);
-        let traffic = self.meter.take();
+        let deliveries = total(self.meter.take()).deliveries;
         let (own, others): (Vec<&Delivery>, Vec<&Delivery>) =
-            deliveries(&traffic).partition(|delivery| theirs.contains(&short_id(delivery.id)));
+            deliveries.iter().partition(|delivery| theirs.contains(&short_id(delivery.id)));
         let result = format!(
             "{} by or about that person, {} others ({})",
             count(own.len()),
@@ -173,20 +164,32 @@ impl Network {
 
     pub(super) fn live_phase(&mut self, collector: &Collector) -> anyhow::Result<LivePhase> {
         eprintln!("Following live");
-        let mut following = collector.follow()?;
+        let mut process = collector.start(&[])?;
+        let mut peaks = Peaks::default();
+        // Waits for a report, and returns its number of stored events.
+        let mut await_report = |time_max, is_awaited: &dyn Fn(&Value) -> bool| {
+            process.watch(time_max, |pid| {
+                peaks.sample(pid);
+                let report = collector.latest_report();
+                report["stored"].as_u64().filter(|_| is_awaited(&report))
+            })
+        };
+        let live = await_report(TIME_MAX, &|report| report["phase"] == "live")?;
         let mut notes = self.world.fresh_notes(LIVE_NOTES);
         notes.retain(|note| note.relays.iter().any(|relay| self.upstreams.contains_key(relay)));
-        let mut stored = following.stored()?;
+        let mut stored = live.context("the collector did not become live in time")?;
         let awaited = stored + notes.len() as u64;
         self.publish(&notes)?;
-        while stored < awaited && following.watch(LIVE_SILENCE, |now| now["stored"] != stored)? {
-            stored = following.stored()?;
+        while stored < awaited
+            && let Some(now) = await_report(LIVE_SILENCE, &|report| report["stored"] != stored)?
+        {
+            stored = now;
         }
-        following.watch(LATE_COPIES, |_| false)?;
-        let peaks = following.stop();
+        await_report(LATE_COPIES, &|_| false)?;
+        process.stop();
         let ids = collector.stored()?;
         let stored = notes.iter().filter(|note| ids.contains(&short_id(note.event.id()))).count();
-        let copies = Copies::of(deliveries(&self.meter.take()), Purpose::Live);
+        let copies = Copies::of(total(self.meter.take()).deliveries.iter(), Purpose::Live);
         let result = format!("{stored} of {}", notes.len());
         Ok(LivePhase {
             peaks,
@@ -215,16 +218,12 @@ impl Network {
     }
 }
 
-impl Bytes {
-    fn of(traffic: &BTreeMap<usize, Traffic>) -> Self {
-        Self {
-            received: traffic.values().map(|traffic| traffic.down_bytes).sum(),
-            sent: traffic.values().map(|traffic| traffic.up_bytes).sum(),
-        }
-    }
-
-    fn total(&self) -> u64 {
-        self.received + self.sent
+/// The traffic of all upstreams together.
+fn total(upstreams: BTreeMap<usize, Traffic>) -> Traffic {
+    Traffic {
+        down_bytes: upstreams.values().map(|one| one.down_bytes).sum(),
+        up_bytes: upstreams.values().map(|one| one.up_bytes).sum(),
+        deliveries: upstreams.into_values().flat_map(|one| one.deliveries).collect(),
     }
 }
 
@@ -252,10 +251,6 @@ impl Copies {
         let [all, distinct] = [self.bytes, self.distinct_bytes].map(megabytes);
         format!("{:.2}: {all} to {distinct}", self.ratio())
     }
-}
-
-fn deliveries(traffic: &BTreeMap<usize, Traffic>) -> impl Iterator<Item = &Delivery> {
-    traffic.values().flat_map(|traffic| &traffic.deliveries)
 }
 
 /// Whether a store has all reachable events and no others. Prints the first that are wrong.

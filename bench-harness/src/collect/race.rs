@@ -14,18 +14,13 @@ use super::relays::{Quirk, Relays};
 use crate::bench::Bench;
 use crate::corpus::export_ids;
 use crate::engine::{Installed, STRFRY};
+use crate::instance::Instance;
 use crate::results::number;
 use crate::scenario::Mechanism;
 use crate::sync::stall::StallWatch;
 use crate::table::{Row, count};
 
 const SPEEDUP_MIN: f64 = 15.0;
-
-struct PeerRun {
-    seconds: f64,
-    commands: usize,
-    stored: usize,
-}
 
 pub(super) fn run(
     bench: &Bench<'_>,
@@ -47,21 +42,20 @@ pub(super) fn run(
     // A run takes seconds, so that one stall of the disk would decide it.
     let mut runs = vec![collect()?];
     eprintln!("The same with strfry");
-    let peer = sync_in_turn(bench, strfry, world, &upstreams)?;
+    let peer = bench.empty(strfry)?;
+    let (commands, peer_seconds) = sync_in_turn(&peer, world, &upstreams)?;
     runs.extend([collect()?, collect()?]);
     runs.sort_by(|(one, _), (other, _)| one.seconds.total_cmp(&other.seconds));
     let range = format!("{:.2} to {:.2}", runs[0].0.seconds, runs[2].0.seconds);
     let are_complete = runs.iter().all(|(run, _)| run.is_success);
     let (ours, stored) = runs.swap_remove(1);
 
-    let speedup = peer.seconds / ours.seconds;
+    let speedup = peer_seconds / ours.seconds;
     let result = format!(
-        "1/{speedup:.1}: {:.2} s ({range}) for {} events; {} commands of strfry take {:.1} s for {}",
+        "1/{speedup:.1}: {:.2} s ({range}) for {} events; {commands} commands of strfry take {peer_seconds:.1} s for {}",
         ours.seconds,
         count(stored.len()),
-        peer.commands,
-        peer.seconds,
-        count(peer.stored),
+        count(export_ids(&peer)?.len()),
     );
     let measure = format!("{MEASURE}, on the {} fast ones with NIP-77", upstreams.len());
     let judgement = world.judge(&stored, &upstreams);
@@ -70,7 +64,7 @@ pub(super) fn run(
         Row::new(measure, result)
             .aiming_at(format!("at most 1/{SPEEDUP_MIN}"), is_met)
             .shown_as("only the fast relays with NIP-77, seconds", number(ours.seconds, 2))
-            .shown_as("the same by `strfry sync`, seconds", number(peer.seconds, 1)),
+            .shown_as("the same by `strfry sync`, seconds", number(peer_seconds, 1)),
         found_row("reachable events found in that run", &judgement),
     ])
 }
@@ -80,14 +74,12 @@ fn settle_disk() {
     rustix::fs::sync();
 }
 
-/// One command for each filter, since NIP-77 compares one at a time, and all into one store.
+/// Runs one command per filter, since NIP-77 compares one at a time. Returns their number and seconds.
 fn sync_in_turn(
-    bench: &Bench<'_>,
-    strfry: &Installed,
+    store: &Instance<'_>,
     world: &World,
     upstreams: &[usize],
-) -> anyhow::Result<PeerRun> {
-    let store = bench.empty(strfry)?;
+) -> anyhow::Result<(usize, f64)> {
     let mut commands = Vec::new();
     for upstream in upstreams {
         let events = world.events_of(*upstream);
@@ -105,6 +97,5 @@ fn sync_in_turn(
         let mut stall = StallWatch::new(vec![sync.id()], None, TIME_MAX);
         sync.finish_checking(start, TIME_MAX, || stall.check())?;
     }
-    let seconds = start.elapsed().as_secs_f64();
-    Ok(PeerRun { seconds, commands: commands.len(), stored: export_ids(&store)?.len() })
+    Ok((commands.len(), start.elapsed().as_secs_f64()))
 }

@@ -97,19 +97,16 @@ impl<'a> Relays<'a> {
         let listed_ports = Port::reserve(sites.len())?;
         let mut world = World::new(events, follows, listed_ports.iter().map(Port::url).collect());
         let mut alive = BTreeMap::new();
-        for (number, (&(make, quirk), own_port)) in
-            sites.iter().zip(Port::reserve(sites.len())?).enumerate()
-        {
+        let mut imports = Vec::new();
+        for (number, own_port) in Port::reserve(sites.len())?.into_iter().enumerate() {
+            let (make, quirk) = sites[number];
             if quirk != Quirk::Dead {
                 let installed = engines.iter().find(|engine| engine.name() == make);
                 let instance = bench.empty(installed.unwrap_or(engine::zeolite()?))?;
-                alive
-                    .insert(number, Relay { process: None, line: None, instance, quirk, own_port });
+                let mut relay = Relay { process: None, line: None, instance, quirk, own_port };
+                imports.push(relay.start_import(&world, number)?);
+                alive.insert(number, relay);
             }
-        }
-        let mut imports = Vec::new();
-        for (number, relay) in &mut alive {
-            imports.push(relay.start_import(&world, *number)?);
         }
         for ((number, relay), import) in alive.iter_mut().zip(imports) {
             let name = relay.instance.installed.name();

@@ -72,18 +72,17 @@ pub(super) fn run(bench: &Bench<'_>, args: &SimulateCollectArgs) -> anyhow::Resu
     let collector = Collector::new(bench, &network.world)?
         .with_flag("--sockets", sockets)
         .with_flag("--timeout", timeout_s);
-    let first = network.first_run(&collector, &mut table)?;
+    let (once, _) = network.first_run(&collector, &mut table)?;
     let live = network.live_phase(&collector)?;
     table.rows.extend([live.notes, live.copies]);
 
-    let peaks = first.peaks.max(live.peaks);
-    let [once, following] = [first.peaks, live.peaks];
+    let peaks = once.max(live.peaks);
     let memory = format!(
         "{} with `--once`, {} live",
         megabytes(once.private_bytes),
-        megabytes(following.private_bytes)
+        megabytes(live.peaks.private_bytes)
     );
-    let open = format!("{} with `--once`, {} live", once.sockets, following.sockets);
+    let open = format!("{} with `--once`, {} live", once.sockets, live.peaks.sockets);
     table.rows.extend([
         Row::new("peak of private memory", memory)
             .aiming_at(

@@ -37,7 +37,6 @@ pub(super) fn render(
 ) -> anyhow::Result<Rendered> {
     ensure!(results.info.complete, "the run did not come to its end");
     let mut groups = groups(&results.rows);
-    groups.retain(|group| scenarios.iter().any(|scenario| scenario.name == group.scenario));
     groups.retain(|group| RELAYS.contains(&group.engine));
     // The case of a sync is its source.
     let is_engine = |name: &str| results.info.engines.iter().any(|engine| engine.name == name);

@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
+use crate::engine;
 use crate::results::{Machine, Results, date_and_time};
 
 /// The placeholder for the date and the machine.
@@ -30,13 +31,14 @@ fn file(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("part-{name}.md"))
 }
 
-/// The values of the placeholders; `None` if the folder lacks a benchmark.
-pub(super) fn read(
+/// Inserts the output of the benchmarks; `None` if the folder lacks one.
+pub(super) fn fill(
+    template: &str,
     folder: &Path,
-    benchmarks: &[&'static str],
-) -> anyhow::Result<Option<Vec<(&'static str, String)>>> {
+    names: &[&str],
+) -> anyhow::Result<Option<String>> {
     let mut values = Vec::new();
-    for &name in benchmarks {
+    for &name in names {
         let Ok(text) = fs::read_to_string(file(folder, name)) else { return Ok(None) };
         values.push((name, text.trim().to_owned()));
     }
@@ -44,5 +46,5 @@ pub(super) fn read(
     let of_folder =
         |_| Results::read(folder).map(|all| all.info.machine.measured_on(&all.info.date));
     values.push((MEASURED, fs::read_to_string(file(folder, MEASURED)).or_else(of_folder)?));
-    Ok(Some(values))
+    Ok(Some(engine::fill(template, &values)))
 }

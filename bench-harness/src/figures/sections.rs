@@ -3,8 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail};
 
+use self::Source::{Collecting, Members, Parts, ReportOnly, Scenarios};
 use super::page::{self, MakeTables, Rendered, TEMPLATE};
 use super::{headlines, large, parts, plan, queries, subscribers, writes};
 use crate::args::CommonArgs;
@@ -34,41 +35,33 @@ enum Source {
 
 /// In the order of measuring: latencies come early, before large stores keep the disk busy.
 pub(super) const SECTIONS: &[Section] = &[
-    section(
-        "parts",
-        "## Component benchmarks",
-        Source::Parts(&["batch", "compact", "frames", "deflate"]),
-    ),
-    section("observers", "## Cost by number of observers", Source::Parts(&["live"])),
-    section("fanout", "## Fan-out", Source::Scenarios(subscribers::fan_out)),
-    section("churn", "## Subscription churn", Source::Scenarios(subscribers::churn)),
-    section("connections", "## Connections", Source::Scenarios(subscribers::connections)),
-    section("ingest", "### Short bursts", Source::Scenarios(writes::ingest)),
-    section("publish", "## Publishing", Source::Scenarios(writes::publish)),
-    section("transfer", "## Import and size", Source::Scenarios(writes::transfer)),
-    section(
-        "sync-slow",
-        "## Mirroring over a slow network link",
-        Source::Scenarios(writes::slow_link),
-    ),
-    section("messenger", "## Private messages", Source::Scenarios(queries::messenger)),
-    section("search", "## Search", Source::Scenarios(queries::search)),
-    section("apps", "## Queries from memory", Source::Scenarios(queries::apps)),
-    section("day", "## Mixed workload", Source::Scenarios(queries::day)),
-    section("query", "### Repeated filters", Source::Scenarios(queries::repeated)),
-    section("sync", "## Mirroring", Source::Scenarios(writes::mirroring)),
-    section("reconcile", "## Reconciling a nearly full sink", Source::Scenarios(writes::reconcile)),
-    section("disk-apps", "## Queries on a store larger than RAM", Source::Scenarios(large::apps)),
-    section("disk", "## Bulk work on a store larger than RAM", Source::Scenarios(large::bulk_work)),
-    section("growth", "## Ingest as the store grows", Source::Scenarios(large::growth)),
-    section("collecting", "## Collecting", Source::Collecting),
-    section("members", "## Private relay logins and joins", Source::Members),
+    section("parts", "## Component benchmarks", Parts(&["batch", "compact", "frames", "deflate"])),
+    section("observers", "## Cost by number of observers", Parts(&["live"])),
+    section("fanout", "## Fan-out", Scenarios(subscribers::fan_out)),
+    section("churn", "## Subscription churn", Scenarios(subscribers::churn)),
+    section("connections", "## Connections", Scenarios(subscribers::connections)),
+    section("ingest", "### Short bursts", Scenarios(writes::ingest)),
+    section("publish", "## Publishing", Scenarios(writes::publish)),
+    section("transfer", "## Import and size", Scenarios(writes::transfer)),
+    section("sync-slow", "## Mirroring over a slow network link", Scenarios(writes::slow_link)),
+    section("messenger", "## Private messages", Scenarios(queries::messenger)),
+    section("search", "## Search", Scenarios(queries::search)),
+    section("apps", "## Queries from memory", Scenarios(queries::apps)),
+    section("day", "## Mixed workload", Scenarios(queries::day)),
+    section("query", "### Repeated filters", Scenarios(queries::repeated)),
+    section("sync", "## Mirroring", Scenarios(writes::mirroring)),
+    section("reconcile", "## Reconciling a nearly full sink", Scenarios(writes::reconcile)),
+    section("disk-apps", "## Queries on a store larger than RAM", Scenarios(large::apps)),
+    section("disk", "## Bulk work on a store larger than RAM", Scenarios(large::bulk_work)),
+    section("growth", "## Ingest as the store grows", Scenarios(large::growth)),
+    section("collecting", "## Collecting", Collecting),
+    section("members", "## Private relay logins and joins", Members),
 ];
 
 /// Further names for `--only`, with the heading of the section that covers their workload.
 pub(super) const OFF_PAGE: &[Section] = &[
-    section("visits", "## Queries from memory", Source::ReportOnly),
-    section("first-copy", "## Mirroring", Source::ReportOnly),
+    section("visits", "## Queries from memory", ReportOnly),
+    section("first-copy", "## Mirroring", ReportOnly),
 ];
 
 const fn section(name: &'static str, heading: &'static str, source: Source) -> Section {
@@ -77,7 +70,7 @@ const fn section(name: &'static str, heading: &'static str, source: Source) -> S
 
 impl Section {
     pub(super) fn needs_peer(&self) -> bool {
-        matches!(self.source, Source::Scenarios(..) | Source::ReportOnly | Source::Collecting)
+        matches!(self.source, Scenarios(..) | ReportOnly | Collecting)
     }
 
     /// Writes its results into a results folder. `events` makes it a trial.
@@ -88,12 +81,12 @@ impl Section {
         common: &CommonArgs,
     ) -> anyhow::Result<()> {
         match self.source {
-            Source::Scenarios(_) | Source::ReportOnly => {
+            Scenarios(_) | ReportOnly => {
                 plan::measure_scenarios(self.name, &folder.join(self.name), events, common)?;
             }
-            Source::Collecting => _ = plan::measure_collecting(folder, events)?,
-            Source::Members => _ = plan::measure_members(folder, events)?,
-            Source::Parts(benchmarks) => parts::measure(folder, benchmarks)?,
+            Collecting => _ = plan::measure_collecting(folder, events)?,
+            Members => _ = plan::measure_members(folder, events)?,
+            Parts(benchmarks) => parts::measure(folder, benchmarks)?,
         }
         Ok(())
     }
@@ -129,25 +122,23 @@ impl Section {
     /// `None` if the results folder lacks it. Fails if a result is wrong.
     pub(super) fn render(&self, folder: &Path) -> anyhow::Result<Option<Rendered>> {
         let template = self.find(TEMPLATE)?;
-        let values = match self.source {
-            Source::Scenarios(make_tables) => {
+        let text = match self.source {
+            Scenarios(make_tables) => {
                 let Some(results) = self.results(folder)? else { return Ok(None) };
                 let scenarios = plan::scenarios(self.name)?;
                 return page::render(template, &results, &scenarios, make_tables).map(Some);
             }
-            Source::ReportOnly => {
+            ReportOnly => {
                 let Some(results) = self.results(folder)? else { return Ok(None) };
-                ensure!(
-                    results.rows.iter().all(Record::passed),
-                    "a row has failed: see the report"
-                );
+                if let Some(failure) = results.rows.iter().find_map(Record::failure) {
+                    bail!(failure);
+                }
                 return Ok(Some(Rendered::default()));
             }
-            Source::Collecting => read_tables(folder, &[collect::REAL, collect::SIMULATED])?,
-            Source::Members => read_tables(folder, &[members::NAME])?,
-            Source::Parts(benchmarks) => parts::read(folder, benchmarks)?,
+            Collecting => fill_tables(template, folder, &[collect::REAL, collect::SIMULATED])?,
+            Members => fill_tables(template, folder, &[members::NAME])?,
+            Parts(benchmarks) => parts::fill(template, folder, benchmarks)?,
         };
-        let text = values.map(|values| engine::fill(template, &values));
         Ok(text.map(|text| Rendered { text, ..Rendered::default() }))
     }
 
@@ -182,18 +173,15 @@ impl Section {
     }
 }
 
-/// The tables that the commands of these names have written; `None` if one is not there.
-fn read_tables(
-    folder: &Path,
-    names: &[&'static str],
-) -> anyhow::Result<Option<Vec<(&'static str, String)>>> {
-    let mut values = Vec::new();
-    for &name in names {
+/// Inserts the tables that the commands of these names have written; `None` if one is not there.
+fn fill_tables(template: &str, folder: &Path, names: &[&str]) -> anyhow::Result<Option<String>> {
+    let mut text = template.to_owned();
+    for name in names {
         let Some(table) = Table::read(folder, name)? else { return Ok(None) };
         table.check()?;
-        values.push((name, table.page_markdown()));
+        text = text.replace(&format!("{{{name}}}"), &table.page_markdown());
     }
-    Ok(Some(values))
+    Ok(Some(text))
 }
 
 #[cfg(test)]
@@ -226,7 +214,7 @@ mod tests {
     #[test]
     fn every_planned_scenario_exists() {
         for section in SECTIONS.iter().chain(OFF_PAGE) {
-            let is_planned = matches!(section.source, Source::Scenarios(_) | Source::ReportOnly);
+            let is_planned = matches!(section.source, Scenarios(_) | ReportOnly);
             assert_eq!(plan::scenarios(section.name).unwrap().is_empty(), !is_planned);
         }
     }

@@ -38,6 +38,10 @@ impl SyncOptions {
         })
     }
 
+    pub(crate) fn direction_name(&self) -> String {
+        format!("{:?}", self.direction).to_lowercase()
+    }
+
     pub fn missing_percent(&self) -> u64 {
         self.missing.unwrap_or(if self.direction == Direction::Both { 20 } else { 100 })
     }
