@@ -1,55 +1,81 @@
 //! Compares Nostr relays: starts them as processes, loads them, checks every answer, and reports.
 //!
-//! [`run`] goes through the measurements: [`load`], [`transfer`] or [`sync`]. Each works on an
-//! [`instance::Instance`] of a relay, whose store [`bench::Bench`] has filled. Rows go to
-//! [`results`], and from there to [`report`], [`cmp`] and the page of [`figures`].
+//! Each layer uses only the layers below it.
+//!
+//! ```text
+//! commands       the command line                program -> cli, run
+//! reports        reports and the results page    figures -> report, plot; cmp
+//! measurements   one module for each workload    schedule -> load, sync, transfer, disk, growth
+//!                                                collect, collect_clients, members, aging
+//! testbed        relays, stores and processes    bench -> corpus -> instance -> engine, process
+//! data           scenario and result files       scenario, results, table
+//! ```
+//!
+//! Every measurement gets its relays from a [`bench::Bench`]. Scenarios are saved as
+//! [`results::Record`]s, and the verdicts of `collect` and `members` as a [`table::Table`].
 
 // Processes are measured through `/proc`.
 #![cfg(target_os = "linux")]
 #![forbid(unsafe_code)]
-#![allow(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "progress and results are for the user"
-)]
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "the program's own output")]
 
-pub mod aging;
-mod args;
-pub mod bench;
-pub mod cli;
-mod client;
-pub mod cmp;
-pub mod collect;
-pub mod collect_clients;
-mod corpus;
-mod disk;
-mod dump;
-pub mod engine;
-pub mod figures;
-pub mod generator;
-mod grid;
-mod groups;
-mod growth;
-mod idle;
-pub mod instance;
-mod kept;
-pub mod line;
-pub mod load;
-mod locked;
-pub mod members;
-mod outcome;
-pub mod plot;
-pub mod process;
-mod program;
-pub mod report;
-pub mod results;
-pub mod run;
-pub mod scenario;
-mod schedule;
-mod standalone;
-pub mod sync;
-pub mod table;
-pub mod transfer;
+mod commands {
+    pub mod cli;
+    pub(crate) mod program;
+    pub mod run;
+}
+
+mod reports {
+    pub mod cmp;
+    pub mod figures;
+    mod groups;
+    pub mod plot;
+    pub mod report;
+}
+
+mod measurements {
+    pub mod aging;
+    pub mod collect;
+    pub mod collect_clients;
+    pub(crate) mod disk;
+    mod growth;
+    pub mod load;
+    pub mod members;
+    pub(crate) mod schedule;
+    mod standalone;
+    pub mod sync;
+    pub mod transfer;
+}
+
+mod testbed {
+    pub(crate) mod args;
+    pub mod bench;
+    pub(crate) mod client;
+    pub(crate) mod corpus;
+    mod dump;
+    pub mod engine;
+    pub mod generator;
+    pub(crate) mod idle;
+    pub mod instance;
+    mod kept;
+    pub mod line;
+    pub(crate) mod locked;
+    pub mod process;
+    pub(crate) mod stall;
+}
+
+mod data {
+    pub(crate) mod grid;
+    pub(crate) mod outcome;
+    pub mod results;
+    pub mod scenario;
+    pub mod table;
+}
 
 #[doc(hidden)]
-pub use program::main;
+pub use commands::program::main;
+pub use commands::{cli, run};
+pub use data::{results, scenario, table};
+pub use measurements::{aging, collect, collect_clients, load, members, sync, transfer};
+pub use reports::{cmp, figures, plot, report};
+pub use testbed::{bench, engine, generator, instance, line, process};

@@ -13,6 +13,7 @@ mod interruption;
 mod line;
 mod members;
 mod private_kinds;
+mod released_paths;
 mod report;
 mod support;
 mod sync;

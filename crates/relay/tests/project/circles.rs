@@ -1,4 +1,5 @@
-//! In the listed crates, no top-level module uses another that leads back to it.
+//! In the listed crates, no top-level module uses another that leads back to it. In the benchmark
+//! harness, the same holds within each layer, and the layers have an order.
 //!
 //! A use is a path that begins with `crate` or `super`. A name that `lib.rs` imports or re-exports
 //! counts for the module that it comes from. Items that `lib.rs` defines, comments, and items under
@@ -12,6 +13,7 @@ use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// The crates that must stay free of circles. Add another one when its last circle ends.
 const CRATES: &[&str] = &[
+    HARNESS,
     "client",
     "cluster",
     "cpu",
@@ -27,12 +29,19 @@ const CRATES: &[&str] = &[
     "websocket",
 ];
 
+const HARNESS: &str = "../bench-harness";
+
+/// Each may use only those that come after it.
+const HARNESS_LAYERS: [&str; 5] = ["commands", "reports", "measurements", "testbed", "data"];
+
 /// For each top-level module, the others that it uses.
 type Graph = BTreeMap<String, BTreeSet<String>>;
 
 /// Collects the uses of one crate.
 #[derive(Default)]
 struct Uses {
+    /// A module to treat as the root, so that its children count as the top-level modules.
+    layer: Option<&'static str>,
     /// For each top-level module, the names that it takes from the crate's root.
     names: BTreeMap<String, BTreeSet<String>>,
     /// For each name in the crate's root, the module that it is or comes from.
@@ -61,7 +70,9 @@ impl Uses {
                 }
                 (_, [TokenTree::Ident(name), body, after @ ..]) if is(token, "mod") => {
                     let inner = [module, &[name.to_string()]].concat();
-                    self.origins.insert(inner[0].clone(), inner[0].clone());
+                    if let Some([top]) = self.below_root(&inner) {
+                        self.origins.insert(top.clone(), top.clone());
+                    }
                     match body {
                         TokenTree::Group(body) => self.read(src, &inner, body.stream()),
                         _ => self.read_file(src, &inner),
@@ -80,6 +91,10 @@ impl Uses {
                 _ => self.note_path(module, rest).unwrap_or(after),
             };
         }
+    }
+
+    fn below_root<'m>(&self, module: &'m [String]) -> Option<&'m [String]> {
+        self.layer.map_or(Some(module), |layer| module.strip_prefix(&[layer.to_owned()]))
     }
 
     /// Takes what follows a `use` in the crate's root.
@@ -102,9 +117,10 @@ impl Uses {
         module: &[String],
         path: &'t [TokenTree],
     ) -> Option<&'t [TokenTree]> {
+        let module = self.below_root(module)?;
         let top = module.first()?;
         let rest = match strip_segment(path, "crate") {
-            Some(rest) => rest,
+            Some(rest) => self.layer.map_or(Some(rest), |layer| strip_segment(rest, layer))?,
             None => {
                 let mut rest = path;
                 for _ in module {
@@ -178,8 +194,8 @@ fn words(tree: TokenStream) -> Vec<String> {
 }
 
 /// The uses that are part of a circle, as `a -> b`.
-fn uses_in_circles(src: &Path) -> Vec<String> {
-    let mut uses = Uses::default();
+fn uses_in_circles(src: &Path, layer: Option<&'static str>) -> Vec<String> {
+    let mut uses = Uses { layer, ..Uses::default() };
     uses.read_file(src, &[]);
     let graph = uses.into_graph();
     let mut found = Vec::new();
@@ -206,12 +222,42 @@ fn modules_of_a_crate_form_no_circle() {
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut circles = BTreeMap::new();
     for name in CRATES {
-        let uses = uses_in_circles(&crates.join(name).join("src"));
+        let uses = uses_in_circles(&crates.join(name).join("src"), None);
         if !uses.is_empty() {
             circles.insert(name, uses);
         }
     }
     assert!(circles.is_empty(), "move what both need into a module below them: {circles:#?}");
+}
+
+#[test]
+fn layers_of_the_harness_use_only_later_ones_and_contain_no_circle() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(HARNESS).join("src");
+    let mut uses = Uses::default();
+    uses.read_file(&src, &[]);
+    let found: BTreeSet<&str> = uses.origins.values().map(String::as_str).collect();
+    assert_eq!(found, BTreeSet::from(HARNESS_LAYERS));
+    for (at, layer) in HARNESS_LAYERS.into_iter().enumerate() {
+        for used in uses.names.get(layer).into_iter().flatten() {
+            let allowed = &HARNESS_LAYERS[at..];
+            assert!(
+                allowed.contains(&used.as_str()),
+                "{layer} uses {used}, not one of {allowed:?}"
+            );
+        }
+        let circles = uses_in_circles(&src, Some(layer));
+        assert!(circles.is_empty(), "move what both need into a module below them: {circles:#?}");
+    }
+}
+
+#[test]
+fn circle_within_a_layer_is_found() {
+    let src = zeolite_testkit::temp_dir();
+    for (used, uses) in [("crate::upper::a", 2), ("super::a", 2), ("crate::lower::a", 0)] {
+        let code = format!("mod upper {{ mod a {{ use super::b; }} mod b {{ use {used}; }} }}");
+        fs::write(src.path().join("lib.rs"), code).unwrap();
+        assert_eq!(uses_in_circles(src.path(), Some("upper")).len(), uses, "{used}");
+    }
 }
 
 #[test]
@@ -242,6 +288,6 @@ fn every_form_of_a_use_closes_a_circle_but_tests_and_comments_do_not() {
             fs::write(src.path().join(file), text).unwrap();
         }
         let expected: &[&str] = if is_circle { &["a -> b", "b -> a"] } else { &[] };
-        assert_eq!(uses_in_circles(src.path()), expected, "{code}");
+        assert_eq!(uses_in_circles(src.path(), None), expected, "{code}");
     }
 }

@@ -1,0 +1,34 @@
+//! What a measurement returns: rows in the format of the load generator.
+
+use zeolite_loadgen::report::{Check, Report, Status};
+
+use super::results::{CorpusId, Usage};
+
+/// The rows of one measurement.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    pub rows: Vec<(Report, Option<Usage>)>,
+    /// The end of the relay's standard error.
+    pub stderr: Option<String>,
+    pub corpus: Option<CorpusId>,
+}
+
+/// A row that says why there are no others.
+pub fn error_row(error: &anyhow::Error) -> Report {
+    let error = Some(format!("{error:#}"));
+    Report { case: "all".to_owned(), status: Status::Error, error, ..Report::default() }
+}
+
+pub(crate) fn row(case: &str, figures: &[(&str, f64)]) -> Report {
+    let figures = figures.iter().map(|&(name, value)| (name.to_owned(), value)).collect();
+    Report { case: case.to_owned(), figures, ..Report::default() }
+}
+
+/// Adds a check to a row, which fails with it.
+pub(crate) fn add_check(row: &mut Report, name: &str, expected: u64, found: u64, passed: bool) {
+    let (expected, found) = (expected.to_string(), found.to_string());
+    row.checks.push(Check { name: name.to_owned(), expected, found, passed });
+    if !passed {
+        row.status = Status::Failed;
+    }
+}

@@ -1,0 +1,194 @@
+//! The results of a run. Its report has each beside its target; the page of figures has only numbers.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::grid::Grid;
+use super::results::number;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// The row has no target, or could not be measured.
+    None,
+    Met,
+    /// A target of speed or size is missed.
+    Missed,
+    /// A result is wrong, so the run fails.
+    Wrong,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Row {
+    pub measure: String,
+    pub result: String,
+    pub target: String,
+    pub verdict: Verdict,
+    /// Its lines on the page of figures, each a name and then one number in a cell. Without them, the page
+    /// has `measure` and `result`.
+    #[serde(default)]
+    page_lines: Option<Vec<Vec<String>>>,
+}
+
+impl Row {
+    pub(crate) fn new(measure: impl Into<String>, result: impl Into<String>) -> Self {
+        Self {
+            measure: measure.into(),
+            result: result.into(),
+            target: String::new(),
+            verdict: Verdict::None,
+            page_lines: None,
+        }
+    }
+
+    /// Adds a line on the page of figures.
+    pub(crate) fn shown_as(self, name: impl Into<String>, value: String) -> Self {
+        self.shown_in_columns(name, [value])
+    }
+
+    pub(crate) fn shown_in_columns(
+        mut self,
+        name: impl Into<String>,
+        values: impl IntoIterator<Item = String>,
+    ) -> Self {
+        let line = [name.into()].into_iter().chain(values).collect();
+        self.page_lines.get_or_insert_default().push(line);
+        self
+    }
+
+    /// Leaves the row off the page of figures.
+    pub(crate) fn only_in_report(self) -> Self {
+        Self { page_lines: Some(Vec::new()), ..self }
+    }
+
+    pub(crate) fn aiming_at(self, target: impl Into<String>, is_met: bool) -> Self {
+        let verdict = if is_met { Verdict::Met } else { Verdict::Missed };
+        Self { target: target.into(), verdict, ..self }
+    }
+
+    /// Sets a target that decides whether the run fails.
+    pub(crate) fn requiring(self, target: impl Into<String>, is_met: bool) -> Self {
+        let verdict = if is_met { Verdict::Met } else { Verdict::Wrong };
+        Self { target: target.into(), verdict, ..self }
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Table {
+    /// The command that repeats the run.
+    pub command: String,
+    /// The world and the machine, in sentences.
+    pub about: String,
+    pub rows: Vec<Row>,
+    /// A table with a line for each upstream that answers, with its heads. Only the report shows it.
+    pub upstreams: Vec<Vec<String>>,
+    /// The heads of the columns of numbers on the page of figures, if there are several.
+    #[serde(default)]
+    pub(crate) page_columns: Vec<String>,
+}
+
+impl Table {
+    pub(crate) fn new(command: String) -> Self {
+        Self { command, ..Self::default() }
+    }
+
+    /// Reads the table of the command `name` from a results folder; `None` if it has not run there.
+    pub fn read(folder: &Path, name: &str) -> anyhow::Result<Option<Self>> {
+        let path = folder.join(name).with_extension("json");
+        if !path.exists() {
+            return Ok(None);
+        }
+        serde_json::from_slice(&fs::read(&path)?).with_context(|| path.display().to_string())
+    }
+
+    /// Writes `NAME.json` and `NAME.md`, and gives the path of the second.
+    pub(crate) fn write(&self, folder: &Path, name: &str) -> anyhow::Result<PathBuf> {
+        let path = folder.join(name);
+        fs::write(path.with_extension("json"), serde_json::to_string_pretty(self)? + "\n")?;
+        let mut report = self.markdown() + "\n";
+        if !self.upstreams.is_empty() {
+            let upstreams = Grid { lines: self.upstreams.clone(), names: 3 }.markdown();
+            report += &format!("\nThe first run, by upstream:\n\n{upstreams}\n");
+        }
+        fs::write(path.with_extension("md"), report)?;
+        Ok(path.with_extension("md"))
+    }
+
+    /// Fails if a result is wrong.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        let wrong = self.rows.iter().filter(|row| row.verdict == Verdict::Wrong);
+        let wrong: Vec<&str> = wrong.map(|row| row.measure.as_str()).collect();
+        ensure!(wrong.is_empty(), "these results are wrong: {}", wrong.join("; "));
+        Ok(())
+    }
+
+    pub(crate) fn markdown(&self) -> String {
+        let mut grid = Grid::new(["measure", "result", "target", ""], 4);
+        for row in &self.rows {
+            let verdict = match row.verdict {
+                Verdict::None => "",
+                Verdict::Met => "met",
+                Verdict::Missed | Verdict::Wrong => "MISSED",
+            };
+            grid.push([row.measure.as_str(), &row.result, &row.target, verdict]);
+        }
+        self.below_command(&grid)
+    }
+
+    /// The table as the page of figures has it.
+    pub(crate) fn page_markdown(&self) -> String {
+        let mut heads = vec!["measure".to_owned()];
+        heads.extend_from_slice(&self.page_columns);
+        if self.page_columns.is_empty() {
+            heads.push("result".to_owned());
+        }
+        let mut grid = Grid::new(heads, 1);
+        for row in &self.rows {
+            match &row.page_lines {
+                Some(own) => grid.lines.extend_from_slice(own),
+                None => grid.push([&row.measure, &row.result]),
+            }
+        }
+        self.below_command(&grid)
+    }
+
+    fn below_command(&self, grid: &Grid) -> String {
+        format!("    {}\n\n{}\n\n{}", self.command, self.about, grid.markdown())
+    }
+}
+
+pub(crate) fn count(count: usize) -> String {
+    number(count as f64, 0)
+}
+
+pub(crate) fn megabytes(bytes: u64) -> String {
+    let digits = if bytes < 10_000_000 { 2 } else { 0 };
+    format!("{} MB", number(bytes as f64 / 1e6, digits))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_missed_requirement_fails_the_run() {
+        let mut table = Table::default();
+        table.rows.push(Row::new("time", "2 s").aiming_at("1 s", false));
+        assert!(table.check().is_ok());
+        table.rows.push(Row::new("events", "9 of 10").requiring("all", false));
+        assert!(table.check().is_err_and(|error| error.to_string().ends_with(": events")));
+        assert_eq!(table.markdown().matches("MISSED").count(), 2);
+    }
+
+    #[test]
+    fn page_has_the_numbers_of_a_row_and_no_target() {
+        let time = Row::new("time", "2 s, complete").aiming_at("under 1 s", false);
+        let check = Row::new("check", "passed").only_in_report();
+        let rows = vec![time.shown_as("seconds", "2".to_owned()), check];
+        let page = Table { rows, ..Table::default() }.page_markdown();
+        assert!(page.ends_with("| measure | result |\n|---|---:|\n| seconds | 2 |"), "{page}");
+    }
+}

@@ -1,0 +1,218 @@
+//! `zeolite-bench aging`: one relay takes in twice as many events as it may keep, while it serves a
+//! client. A line for each tenth of the run shows what grows.
+//!
+//! The relay has its default settings, except that all kinds are readable without authentication,
+//! and receives events as fast as it can accept them. `ABOUT` gives their mix, which includes 400
+//! live streams. The mirror trusts its upstream, since signing its events would take most of the
+//! run. The upstream and the generator run on the same machine.
+//!
+//! The timed client of the `growth` scenario runs throughout, and the run fails if any of its notes
+//! is missing at the end. A restart is timed from the signal to the next successful handshake.
+
+mod fixed_disk;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+
+use anyhow::{Context, ensure};
+use clap::{Args, value_parser};
+use zeolite_loadgen::Target;
+use zeolite_loadgen::aging::{BLOCK_EVENTS, ClientTimes, Source, run_client};
+use zeolite_loadgen::world::served;
+
+use crate::testbed::bench::Bench;
+use crate::testbed::client::{SILENCE, percentile_ms};
+use crate::testbed::instance::Instance;
+
+const ABOUT: &str = "\
+Of the events, 85 % are network-v2 and 10 % are notes that expire after a minute; a mirror brings both, and trusts their
+signatures. The others come over a socket: notes, expiring notes and versions of live streams. The size limit is five times
+what the first tenth takes. The relay is restarted after the first tenth and after the last.
+
+With --disk, the relay runs with the file of `init public` and takes in three times the free space of that disk. It must then
+accept a new note and find it by search.
+
+Examples:
+  zeolite-bench aging                          ten million events; needs 30 GB of disk, and the right to make a control group
+  zeolite-bench aging 200000 --memory-mb 0     a short trial
+  zeolite-bench aging --disk /mnt/small        a relay that must run unattended; --work needs five times that disk
+
+Exit codes: 0 measured, 1 failed or an acknowledged note is lost, 2 wrong usage";
+
+const PARTS: usize = 10;
+
+const SAMPLE_PERIOD: Duration = Duration::from_millis(250);
+
+const CONFIG: &str = r#"
+listen = "127.0.0.1:{port}"
+db = "{dir}"
+auth.private_kinds = []
+"#;
+
+const HEADS: &str = "\
+| events sent | seconds | stored, MB | of that exempt | data.mdb, MB | directory, MB | peak private memory, MB | OK p99, ms | query p99, ms | restart, s |
+|---:|---:|---:|---:|---:|---:|---:|---:|---:|---:|";
+
+#[derive(Args, Debug)]
+#[command(after_help = ABOUT)]
+pub struct AgingArgs {
+    /// Events that the relay gets
+    #[arg(default_value_t = 10_000_000, value_parser = value_parser!(u32).range(10_000..))]
+    events: u32,
+    /// The relay's memory, with the cached pages of its files; 0 is no limit
+    #[arg(long, value_name = "MB", default_value_t = 2_000)]
+    memory_mb: u64,
+    /// Where the stores are kept during the benchmark
+    #[arg(long, value_name = "DIR", default_value = "results")]
+    work: PathBuf,
+    /// A directory on a small disk of its own, which the relay fills with the file of `init public`
+    #[arg(long, value_name = "DIR", conflicts_with = "events")]
+    disk: Option<PathBuf>,
+}
+
+struct Relays {
+    aging: Instance<'static>,
+    upstream: Instance<'static>,
+}
+
+pub fn run(args: &AgingArgs) -> anyhow::Result<ExitCode> {
+    let bench = Bench::plain(&args.work)?;
+    let relays = Relays::new(&bench, args.memory_mb)?;
+    let _upstream = relays.upstream.start()?;
+    if let Some(disk) = &args.disk {
+        return fixed_disk::run(&bench, &relays, disk);
+    }
+    let mut relay = relays.aging.start()?;
+    let blocks = args.events as usize / PARTS / BLOCK_EVENTS;
+    let mut source = Source::new(blocks * PARTS);
+    let mut notes = Vec::new();
+    let mut limit_bytes = 0;
+    println!("{}\n\n{HEADS}", bench.circumstances()?);
+    for part in 1..=PARTS {
+        let (cells, times) =
+            relays.measure_part(&mut source, blocks).with_context(|| relay.last_words())?;
+        notes.extend(times.notes);
+        if part == 1 {
+            limit_bytes = relays.aging.counted_bytes()? as i64 * PARTS as i64 / 2;
+            relays.aging.set("store.events_bytes_max", limit_bytes)?;
+        }
+        let mut restart_s = String::new();
+        if part == 1 || part == PARTS {
+            let start = Instant::now();
+            relay.stop();
+            relay = relays.aging.start()?;
+            restart_s = format!("{:.2}", start.elapsed().as_secs_f64());
+        }
+        println!("| {} | {cells} | {restart_s} |", part * blocks * BLOCK_EVENTS);
+    }
+    notes.sort_by_key(|note| note.id());
+    notes.dedup();
+    let kept = served(relays.aging.address(), &notes)?.len();
+    ensure!(kept == notes.len(), "{kept} of {} acknowledged notes are left", notes.len());
+    println!(
+        "\nThe size limit is {} MB. All {kept} notes of the timed client are there.",
+        limit_bytes / 1_000_000
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Relays {
+    fn new(bench: &Bench<'_>, memory_mb: u64) -> anyhow::Result<Self> {
+        let upstream = bench.zeolite()?;
+        let config = format!("{CONFIG}search.enabled = false\nstore.durability = 'fast'");
+        upstream.configure(&config)?;
+        let mut aging = bench.zeolite()?;
+        if memory_mb > 0 {
+            aging
+                .limit_memory(memory_mb * 1_000_000)
+                .context("run it as root, or with --memory-mb 0")?;
+        }
+        let relays = Self { aging, upstream };
+        relays.configure(CONFIG)?;
+        // With any limit, the store counts what is exempt from it.
+        relays.aging.set("store.events_bytes_max", 500_i64 << 30)?;
+        Ok(relays)
+    }
+
+    /// Gives the aging relay this configuration, and its mirror.
+    fn configure(&self, config: &str) -> anyhow::Result<()> {
+        let url = self.upstream.url();
+        self.aging.configure(&format!("{config}\n[[mirror]]\nurl = '{url}'\ntrust = true"))
+    }
+
+    /// Returns the cells of a line of the table, from the seconds to the p99 of queries.
+    fn measure_part(
+        &self,
+        source: &mut Source,
+        blocks: usize,
+    ) -> anyhow::Result<(String, ClientTimes)> {
+        let start = Instant::now();
+        let target = Target::new(&self.aging.url(), None, SILENCE)?;
+        let has_client_failed = AtomicBool::new(false);
+        let (private_bytes, times) = thread::scope(|scope| {
+            let feeder = scope.spawn(|| self.feed(source, blocks, &has_client_failed));
+            let measured = thread::scope(|scope| {
+                let sampler = scope.spawn(|| self.peak_private_bytes(|| feeder.is_finished()));
+                let times = run_client(&target, || feeder.is_finished())
+                    .inspect_err(|_| has_client_failed.store(true, Ordering::Relaxed))?;
+                anyhow::Ok((sampler.join().expect("the sampler panicked")?, times))
+            });
+            feeder.join().expect("the feeder panicked").and(measured)
+        })?;
+        let seconds = start.elapsed().as_secs();
+        // The metric of exempt bytes is only as new as the last pass of retention.
+        let stats = self.aging.stats()?;
+        let stored_bytes = stats.get("stored.bytes")? as u64;
+        let exempt_bytes = stats.get("exempt.bytes")? as u64;
+        let file_bytes = fs::metadata(self.aging.store().join("data.mdb"))?.len();
+        // The search index removes files all the time.
+        let directory_bytes = self.aging.store_bytes().or_else(|_| self.aging.store_bytes())?;
+        let sizes = [stored_bytes, exempt_bytes, file_bytes, directory_bytes, private_bytes];
+        let sizes = sizes.map(|bytes| (bytes / 1_000_000).to_string()).join(" | ");
+        let ok_ms = percentile_ms(&times.ok, 99);
+        let query_ms = percentile_ms(&times.queries, 99);
+        Ok((format!("{seconds} | {sizes} | {ok_ms:.1} | {query_ms:.1}"), times))
+    }
+
+    /// Returns when the mirror has brought the last event, or once `is_aborted`: a full relay's mirror
+    /// retries without end.
+    fn feed(
+        &self,
+        source: &mut Source,
+        blocks: usize,
+        is_aborted: &AtomicBool,
+    ) -> anyhow::Result<()> {
+        let (input, pipe) = std::io::pipe()?;
+        let import = self.upstream.command("import --no-verify -", input)?;
+        let last = [source.send(blocks, pipe, self.aging.address())?];
+        import.complete()?;
+        let mut sent_bytes = 0.0;
+        let mut moved = Instant::now();
+        while !is_aborted.load(Ordering::Relaxed) && served(self.aging.address(), &last)?.is_empty()
+        {
+            let sent = self.upstream.metrics()?.get("zeolite_sent_bytes_total")?;
+            if sent > sent_bytes + 1e4 {
+                sent_bytes = sent;
+                moved = Instant::now();
+            }
+            ensure!(moved.elapsed() < SILENCE, "the mirror stands still");
+            ensure!(!self.aging.is_interrupted(), "interrupted");
+            thread::sleep(SAMPLE_PERIOD);
+        }
+        Ok(())
+    }
+
+    fn peak_private_bytes(&self, is_done: impl Fn() -> bool) -> anyhow::Result<u64> {
+        let mut peak = 0;
+        loop {
+            peak = peak.max(self.aging.metrics()?.get("zeolite_memory_private_bytes")? as u64);
+            if is_done() {
+                return Ok(peak);
+            }
+            thread::sleep(SAMPLE_PERIOD);
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! `aging --disk`: a relay with the file of `init public` takes in three times its disk, unattended.
+//!
+//! The relay uses the configuration that `init public` writes for that disk, plus the mirror and a
+//! rate limit exemption for loopback. It receives the same mix of events until the upstream, which
+//! has no size limit, holds three times the disk's free space. The run fails if the relay rejects a
+//! note from the timed client, or if search cannot find a new note at the end.
+//!
+//! ```sh
+//! mkdir -p /mnt/small && mount -t tmpfs -o size=256m tmpfs /mnt/small
+//! just bench-aging --disk /mnt/small --memory-mb 0
+//! ```
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::process::{ExitCode, Stdio};
+use std::thread;
+use std::time::Instant;
+
+use anyhow::{Context, ensure};
+use toml::{Table, Value};
+use zeolite_loadgen::Target;
+use zeolite_loadgen::aging::{BLOCK_EVENTS, Source, publish_and_search};
+use zeolite_loadgen::corpus::Author;
+
+use super::{HEADS, PARTS, Relays, SAMPLE_PERIOD};
+use crate::testbed::bench::Bench;
+use crate::testbed::client::SILENCE;
+
+const DISKS_TAKEN_IN: u64 = 3;
+
+/// Roughly what an event of the run adds to a store without a limit. It only sets the length of a part.
+const EVENT_BYTES: u64 = 1_200;
+
+/// The corpus is long enough for events of half that size.
+const PARTS_MAX: usize = 2 * PARTS;
+
+pub(super) fn run(bench: &Bench<'_>, relays: &Relays, disk: &Path) -> anyhow::Result<ExitCode> {
+    let disk = disk.canonicalize().with_context(|| format!("cannot open {}", disk.display()))?;
+    ensure!(
+        disk.metadata()?.dev() != relays.upstream.dir().metadata()?.dev(),
+        "--disk needs a disk of its own, and --work is on the same one; mount a small one, as in \
+         `mount -t tmpfs -o size=256m tmpfs DIR`"
+    );
+    let space = rustix::fs::statvfs(&disk)?;
+    let disk_bytes = space.f_bavail * space.f_frsize;
+    let store = tempfile::tempdir_in(&disk)?;
+    relays.aging.link_store(store.path())?;
+    let limit = init_public(relays)?;
+    let relay = relays.aging.start()?;
+
+    let goal_bytes = DISKS_TAKEN_IN * disk_bytes;
+    let blocks = ((goal_bytes / EVENT_BYTES) as usize).div_ceil(PARTS * BLOCK_EVENTS);
+    let mut source = Source::new(blocks * PARTS_MAX);
+    let mut taken_bytes = 0;
+    println!("{}\n\n{HEADS}", bench.circumstances()?);
+    for part in 1..=PARTS_MAX {
+        let (cells, _) =
+            relays.measure_part(&mut source, blocks).with_context(|| relay.last_words())?;
+        println!("| {} | {cells} | |", part * blocks * BLOCK_EVENTS);
+        // The upstream has no limit, so it holds what the relay would hold on an endless disk.
+        taken_bytes = relays.upstream.stats()?.get("stored.bytes")? as u64;
+        if taken_bytes >= goal_bytes {
+            break;
+        }
+    }
+    ensure!(taken_bytes >= goal_bytes, "the corpus has ended after {taken_bytes} bytes");
+
+    let target = Target::new(&relays.aging.url(), None, SILENCE)?;
+    publish_and_search(&target, || await_index(relays)).with_context(|| relay.last_words())?;
+    let stored = relays.aging.metrics()?.get(r#"zeolite_events_total{verdict="stored"}"#)?;
+    println!(
+        "\nThe disk has {} MB, and init chose a size limit of {limit}. The mirror has brought {} MB, \
+         and the relay has stored {stored} events over time. It accepts a new note and finds it by search.",
+        disk_bytes / 1_000_000,
+        taken_bytes / 1_000_000
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Adds only the mirror and what a local benchmark needs to the file. Returns its size limit.
+fn init_public(relays: &Relays) -> anyhow::Result<Value> {
+    let aging = &relays.aging;
+    let owner = Author::new(0, 0).pubkey.to_npub();
+    // `init` takes the store and the address from the file that it replaces.
+    let line = format!("init public --force --domain relay.example --owner {owner}");
+    aging.command(&line, Stdio::null())?.complete()?;
+
+    let mut file: Table = aging.config()?.parse()?;
+    // The benchmark's clients exceed the rates of one user, and read the metrics at the relay's address.
+    file.remove("metrics");
+    relays.configure(&file.to_string())?;
+    aging.set("clients.exempt", vec!["127.0.0.1"])?;
+    let limit = file.get("store").and_then(|store| store.get("events_bytes_max"));
+    limit.cloned().context("init public has set no size limit")
+}
+
+/// A search also scans the newest events that the index lacks, so it could hide a stalled index.
+fn await_index(relays: &Relays) -> anyhow::Result<()> {
+    let mut least_lag = f64::INFINITY;
+    let mut moved = Instant::now();
+    loop {
+        let lag = relays.aging.metrics()?.get("zeolite_search_lag_events")?;
+        if lag == 0.0 {
+            return Ok(());
+        }
+        if lag < least_lag {
+            least_lag = lag;
+            moved = Instant::now();
+        }
+        ensure!(moved.elapsed() < SILENCE, "the search index stands still, {lag} events behind");
+        ensure!(!relays.aging.is_interrupted(), "interrupted");
+        thread::sleep(SAMPLE_PERIOD);
+    }
+}

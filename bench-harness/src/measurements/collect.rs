@@ -1,0 +1,118 @@
+//! `zeolite-bench collect` and `simulate-collect`: `zeolite-mirror` collects one person's follows from
+//! many relays on loopback. `docs/benchmarks/method.md` describes the world and the rows.
+//!
+//! ```text
+//! world --> relays (real) --+--> race against strfry
+//!       |                   +--> network, behind a meter <-- collector --> rows --> table
+//!       +-> simulated relays -------^                          ^-- kills, verdicts
+//! ```
+
+mod collector;
+mod kills;
+mod network;
+mod race;
+mod relays;
+pub(crate) mod simulation;
+mod verdicts;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+
+use self::collector::Collector;
+use self::relays::{Relays, SITES};
+use self::simulation::SimulateCollectArgs;
+use super::standalone;
+use crate::data::results::{Skipped, folder_or_default};
+pub use crate::data::table;
+use crate::data::table::{Table, count};
+use crate::testbed::args::parse_events;
+use crate::testbed::bench::Bench;
+use crate::testbed::engine;
+
+/// The names of the commands, of their files in a results folder, and of their places on the page.
+pub const REAL: &str = "collect";
+pub const SIMULATED: &str = "simulate-collect";
+
+/// The corpus has an author for so many events.
+const EVENTS_PER_AUTHOR: usize = 20;
+
+/// A long contact list, but not a rare one.
+const FOLLOWS_MAX: usize = 1_000;
+
+const COLLECT_ENGINES: [&str; 3] = ["zeolite", "strfry", "nostr-rs-relay"];
+
+const COLLECT_EXAMPLES: &str = "\
+Examples:
+  STRFRY_BIN=/path/to/strfry zeolite-bench collect     about 4 minutes on two cores
+  zeolite-bench collect 20000 --engine zeolite         a small world without other makes
+  zeolite-bench collect --kills 200                    about a minute more
+
+zeolite stands in for a make that is not installed. Everything listens on 127.0.0.1.
+The exit code is 1 if the collector's results are wrong. A missed target of time or bytes only says MISSED.";
+
+#[derive(Args, Debug)]
+#[command(after_help = COLLECT_EXAMPLES)]
+pub struct CollectArgs {
+    /// Events of the corpus
+    #[arg(value_name = "N", default_value_t = 200_000, value_parser = parse_events)]
+    pub events: u64,
+    /// How often the collector is killed, in a small world
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    pub kills: u32,
+    /// Makes of relays that take part; absent ones are skipped
+    #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = COLLECT_ENGINES, default_values = COLLECT_ENGINES)]
+    pub engine: Vec<String>,
+    /// Folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
+pub fn run(args: &CollectArgs) -> anyhow::Result<ExitCode> {
+    let out = folder_or_default(args.out.as_deref());
+    standalone::run(REAL, &out, |bench| measure(bench, args, &out))
+}
+
+pub fn run_simulated(args: &SimulateCollectArgs) -> anyhow::Result<ExitCode> {
+    let out = folder_or_default(args.out.as_deref());
+    standalone::run(SIMULATED, &out, |bench| simulation::run(bench, args))
+}
+
+fn measure(bench: &Bench<'_>, args: &CollectArgs, out: &Path) -> anyhow::Result<Table> {
+    let (engines, absent) = engine::select(engine::load(&[])?, &args.engine)?;
+    for Skipped { name, reason } in absent {
+        eprintln!("Without {name}: {reason}");
+    }
+    let events = usize::try_from(args.events)?;
+    let follows = FOLLOWS_MAX.min(events / EVENTS_PER_AUTHOR / 2);
+    let (mut relays, world) = Relays::load(bench, &engines, SITES, events, follows)?;
+    let mut table = Table::new(format!("just bench-collect {events} --kills {}", args.kills));
+    table.about = format!(
+        "{} relays ({}) hold {} events. One person follows {} authors. {}",
+        SITES.len(),
+        relays.makes(),
+        count(events),
+        count(follows),
+        bench.circumstances()?
+    );
+
+    let times = race::run(bench, &engines, &mut relays, &world)?;
+    let mut network = relays.behind_meter(world)?;
+    let collector = Collector::new(bench, &network.world)?;
+    let (_, first) = network.first_run(&collector, &mut table)?;
+    table.rows.extend(times);
+    table.rows.push(network.restart(&collector, &first)?);
+    table.rows.extend(network.one_more_follow(&collector)?);
+    // There are sockets for all relays, so no note may wait for a turn.
+    let live = network.live_phase(&collector)?;
+    table.rows.extend([live.notes.requiring("all", live.is_complete), live.copies]);
+    drop((network, relays));
+    table.rows.extend(verdicts::run(bench, events)?);
+    if args.kills > 0 {
+        // The rows so far are kept if the kills are interrupted.
+        table.write(out, REAL)?;
+        table.rows.push(kills::run(bench, &engines, args.kills, events)?);
+    }
+    Ok(table)
+}

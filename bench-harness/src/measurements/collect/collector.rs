@@ -1,0 +1,143 @@
+//! `zeolite-mirror --people --follows` on a store of its own, watched from outside.
+
+use std::collections::HashSet;
+use std::fs::{self, File};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use procfs::process::FDTarget;
+use serde_json::Value;
+use zeolite_loadgen::world::{INDEXER, PubKey, World};
+
+use crate::testbed::bench::Bench;
+use crate::testbed::corpus::{Ids, export_ids};
+use crate::testbed::engine::find_program;
+use crate::testbed::instance::Instance;
+use crate::testbed::process::{self, Process};
+
+/// For one collection, on a machine that is much slower than usual.
+pub(super) const TIME_MAX: Duration = Duration::from_secs(900);
+
+/// The file that takes the program's reports, one JSON object a line.
+const REPORTS: &str = "reports.jsonl";
+
+pub(super) struct Collector {
+    store: Instance<'static>,
+    command: Vec<String>,
+}
+
+/// The most that the process held at one time, sampled ten times a second.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Peaks {
+    pub(super) private_bytes: u64,
+    pub(super) sockets: usize,
+}
+
+/// A run with `--once` that has ended.
+pub(super) struct Finished {
+    pub(super) seconds: f64,
+    /// When the first report had all the events that the run has stored.
+    pub(super) last_stored_seconds: f64,
+    /// Whether the exit code was 0.
+    pub(super) is_success: bool,
+    pub(super) summary: Value,
+    pub(super) peaks: Peaks,
+}
+
+impl Collector {
+    /// An empty store. All settings but those of the world are the program's defaults.
+    pub(super) fn new(bench: &Bench<'_>, world: &World) -> anyhow::Result<Self> {
+        let mut collector = Self::of(bench, world, world.follower())?;
+        collector.command.push("--follows".to_owned());
+        Ok(collector)
+    }
+
+    /// Like [`Self::new`], for one person without their follows.
+    pub(super) fn of(bench: &Bench<'_>, world: &World, person: PubKey) -> anyhow::Result<Self> {
+        let mirror = find_program("zeolite-mirror").map_err(anyhow::Error::msg)?;
+        let mut command = vec![mirror.to_string_lossy().into_owned()];
+        command.extend(["--people", &person.to_string(), "--allow-private"].map(str::to_owned));
+        command
+            .extend(["--from", world.url(INDEXER), "--db", "{dir}", "--json"].map(str::to_owned));
+        Ok(Self { store: bench.zeolite()?, command })
+    }
+
+    pub(super) fn with_flag(mut self, flag: &str, value: impl ToString) -> Self {
+        self.command.extend([flag.to_owned(), value.to_string()]);
+        self
+    }
+
+    pub(super) fn stored(&self) -> anyhow::Result<Ids> {
+        export_ids(&self.store)
+    }
+
+    /// An incomplete collection is a result. A run that ends without a summary is an error.
+    pub(super) fn run_once(&self) -> anyhow::Result<Finished> {
+        let start = Instant::now();
+        let mut process = self.start(&["--once"])?;
+        let id = process.id();
+        let mut peaks = Peaks::default();
+        let status = process.wait(TIME_MAX, || {
+            peaks.sample(id);
+            Ok(())
+        })?;
+        let seconds = start.elapsed().as_secs_f64();
+        let summary = self.latest_report();
+        let words = process.last_words();
+        ensure!(summary["type"] == "summary", "the collector failed: {status}\n{words}");
+        if !status.success() {
+            eprintln!("The collector ended with {status}: {}", summary["findings"]);
+        }
+        let reports = fs::read_to_string(self.store.dir().join(REPORTS))?;
+        let mut reports =
+            reports.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        let whole = reports.find(|report| report["stored"] == summary["stored"]);
+        let last_stored_seconds =
+            whole.and_then(|report| report["seconds"].as_f64()).unwrap_or(0.0);
+        Ok(Finished { seconds, last_stored_seconds, is_success: status.success(), summary, peaks })
+    }
+
+    pub(super) fn start(&self, flags: &[&str]) -> anyhow::Result<Process> {
+        let mut command = self.command.clone();
+        command.extend(flags.iter().map(|flag| (*flag).to_owned()));
+        let reports = File::create(self.store.dir().join(REPORTS))?;
+        self.store.spawn("collector", &command, &[], Stdio::null(), reports)
+    }
+
+    /// Null before the first. The last line of a running process may be cut.
+    pub(super) fn latest_report(&self) -> Value {
+        let text = fs::read_to_string(self.store.dir().join(REPORTS)).unwrap_or_default();
+        text.lines().rev().find_map(|line| serde_json::from_str(line).ok()).unwrap_or_default()
+    }
+}
+
+impl Peaks {
+    pub(super) fn sample(&mut self, pid: u32) {
+        let private_bytes = process::sample(pid).map_or(0, |sample| sample.anonymous_bytes);
+        // A process that has just ended has no descriptors to list.
+        *self = self.max(Self { private_bytes, sockets: network_sockets(pid).unwrap_or(0) });
+    }
+
+    pub(super) fn max(self, other: Self) -> Self {
+        Self {
+            private_bytes: self.private_bytes.max(other.private_bytes),
+            sockets: self.sockets.max(other.sockets),
+        }
+    }
+}
+
+/// The open sockets of a process, without the Unix sockets that it has for signals and commands.
+fn network_sockets(pid: u32) -> anyhow::Result<usize> {
+    let process = procfs::process::Process::new(i32::try_from(pid)?)?;
+    let mut sockets = HashSet::new();
+    for descriptor in process.fd()?.flatten() {
+        if let FDTarget::Socket(inode) = descriptor.target {
+            sockets.insert(inode);
+        }
+    }
+    for socket in process.unix()? {
+        sockets.remove(&socket.inode);
+    }
+    Ok(sockets.len())
+}

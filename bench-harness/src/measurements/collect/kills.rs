@@ -1,0 +1,76 @@
+//! Kills the collector at random moments. Each store that it then completes must equal an undisturbed one.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use rand::{RngExt, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use zeolite_loadgen::corpus::SEED;
+
+use super::EVENTS_PER_AUTHOR;
+use super::collector::Collector;
+use super::network::is_exact;
+use super::relays::{Quirk, Relays, SITES};
+use crate::data::table::{Row, count};
+use crate::testbed::bench::Bench;
+use crate::testbed::engine::Installed;
+
+/// A small world makes many kills quick. Its relays are the first ones, of which none is slow.
+const EVENTS_MAX: usize = 5_000;
+const RELAYS: usize = 8;
+
+pub(super) fn run(
+    bench: &Bench<'_>,
+    engines: &[Installed],
+    kills: u32,
+    events: usize,
+) -> anyhow::Result<Row> {
+    let events = events.min(EVENTS_MAX);
+    let (mut relays, world) =
+        Relays::load(bench, engines, &SITES[..RELAYS], events, events / EVENTS_PER_AUTHOR / 2)?;
+    let upstreams = relays.start_directly(&[Quirk::None, Quirk::Private, Quirk::NoNip77])?;
+    let undisturbed = Collector::new(bench, &world)?;
+    let mut whole = Duration::from_secs_f64(undisturbed.run_once()?.seconds);
+    let expected = undisturbed.stored()?;
+    let is_right = is_exact(&world.judge(&expected, &upstreams));
+
+    eprintln!("Killing the collector {kills} times, within runs of {:.2} s", whole.as_secs_f64());
+    let mut rng = ChaCha8Rng::seed_from_u64(SEED);
+    let mut killed = 0;
+    let mut stores = 0;
+    let mut equal = 0;
+    while killed < kills {
+        let collector = Collector::new(bench, &world)?;
+        let killed_before = killed;
+        while killed < kills {
+            let delay = whole.mul_f64(rng.random());
+            // Dropping the process sends SIGKILL.
+            if collector.start(&["--once"])?.succeeds_within(delay)? {
+                if killed == killed_before {
+                    // A whole collection has taken less than this, so later kills would come too late.
+                    whole = delay;
+                }
+                break;
+            }
+            killed += 1;
+        }
+        if killed == kills {
+            ensure!(collector.run_once()?.is_success, "the run after a kill is incomplete");
+        }
+        if killed > killed_before {
+            let stored = collector.stored()?;
+            stores += 1;
+            if stored == expected {
+                equal += 1;
+            } else if let Some(id) = stored.symmetric_difference(&expected).next() {
+                eprintln!("After kills, a store differs in the id that begins with {id:032x}");
+            }
+        }
+    }
+    let result =
+        format!("{equal} of {stores} stores have the same {} events", count(expected.len()));
+    let row = Row::new(format!("{kills} kills at random moments, in a small world"), result)
+        .shown_as("kills at random moments", count(kills as usize))
+        .shown_as("stores that differ after them", count(stores - equal));
+    Ok(row.requiring("the same final set", is_right && equal == stores))
+}

@@ -1,0 +1,277 @@
+//! A world whose relays run behind a meter, and the measurements that need only that.
+
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::Context;
+use serde_json::Value;
+use zeolite_loadgen::world::{
+    self, Delivery, Judgement, Meter, Placed, Purpose, Traffic, World, short_id,
+};
+
+use super::collector::{Collector, Peaks, TIME_MAX};
+use crate::data::results::number;
+use crate::data::table::{Row, Table, count, megabytes};
+use crate::testbed::corpus::Ids;
+
+const COPIES_MAX: f64 = 1.2;
+const RESTART_PERCENT_MAX: f64 = 1.0;
+
+/// The notes of the live phase, and how long the collector may go without storing another.
+const LIVE_NOTES: usize = 200;
+const LIVE_SILENCE: Duration = Duration::from_secs(10);
+
+/// The wait for copies that are still on their way when each note has come once.
+const LATE_COPIES: Duration = Duration::from_millis(500);
+
+/// Wrong events whose ids are printed.
+const NAMED_MAX: usize = 5;
+
+/// A relay that answers.
+pub(super) struct Upstream {
+    pub(super) about: String,
+    /// Where the harness publishes.
+    pub(super) address: SocketAddr,
+    pub(super) has_nip77: bool,
+}
+
+pub(super) struct Network {
+    pub(super) world: World,
+    pub(super) meter: Meter,
+    /// By their numbers in the world.
+    pub(super) upstreams: BTreeMap<usize, Upstream>,
+}
+
+/// What became of notes that were published while the collector followed.
+pub(super) struct LivePhase {
+    pub(super) peaks: Peaks,
+    pub(super) is_complete: bool,
+    pub(super) notes: Row,
+    pub(super) copies: Row,
+}
+
+/// The JSON of events that upstreams have sent.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Copies {
+    bytes: u64,
+    /// The same, with each id counted once.
+    distinct_bytes: u64,
+}
+
+impl Network {
+    /// The run into an empty store.
+    pub(super) fn first_run(
+        &self,
+        collector: &Collector,
+        table: &mut Table,
+    ) -> anyhow::Result<(Peaks, Traffic)> {
+        eprintln!("Collecting from all relays");
+        let run = collector.run_once()?;
+        let traffic = self.meter.take();
+        let judgement = self.judge(&collector.stored()?);
+        let copies = |has_nip77: bool| {
+            let own = self.upstreams.iter().filter(|(_, one)| one.has_nip77 == has_nip77);
+            let own = own.filter_map(|(number, _)| traffic.get(number));
+            Copies::of(own.flat_map(|traffic| &traffic.deliveries), Purpose::Stored)
+        };
+        let by_nip77 = copies(true);
+        let by_pages = copies(false);
+        let end = if run.is_success { "complete" } else { "incomplete" };
+        table.rows.extend([
+            found_row("reachable events found", &judgement)
+                .shown_as("events that can be reached", count(judgement.reachable))
+                .shown_as("of these, missing", count(judgement.missing.len())),
+            Row::new("`--once` from all relays", format!("{:.1} s, {end}", run.seconds))
+                .requiring("exit code 0", run.is_success)
+                .shown_as("first run with `--once`, seconds", number(run.seconds, 1)),
+            Row::new("event bytes from NIP-77 upstreams, to distinct bytes", by_nip77.text())
+                .aiming_at(format!("at most {COPIES_MAX}"), by_nip77.ratio() <= COPIES_MAX)
+                .shown_as("downloads of each event, by NIP-77", number(by_nip77.ratio(), 2)),
+            Row::new("the same from paged upstreams", by_pages.text())
+                .shown_as("downloads of each event, by pages", number(by_pages.ratio(), 2)),
+        ]);
+
+        let heads = ["upstream", "what it is", "state", "down", "up", "events", "stored"];
+        table.upstreams.push(heads.map(str::to_owned).to_vec());
+        let reports =
+            run.summary["upstreams"].as_array().context("the summary has no upstreams")?;
+        let reports: HashMap<_, _> = reports.iter().map(|one| (one["url"].as_str(), one)).collect();
+        for (number, upstream) in &self.upstreams {
+            let report = reports.get(&Some(self.world.url(*number)));
+            let (Some(report), Some(traffic)) = (report, traffic.get(number)) else { continue };
+            let state = ["state", "method", "reason"].map(|name| report[name].as_str());
+            table.upstreams.push(vec![
+                number.to_string(),
+                upstream.about.clone(),
+                state.into_iter().flatten().collect::<Vec<_>>().join(", "),
+                megabytes(traffic.down_bytes),
+                megabytes(traffic.up_bytes),
+                megabytes(traffic.deliveries.iter().map(|delivery| delivery.bytes).sum()),
+                report["stored"].to_string(),
+            ]);
+        }
+        Ok((run.peaks, total(traffic)))
+    }
+
+    pub(super) fn restart(&self, collector: &Collector, first: &Traffic) -> anyhow::Result<Row> {
+        eprintln!("Collecting again");
+        let run = collector.run_once()?;
+        let again = total(self.meter.take());
+        let bytes = |traffic: &Traffic| (traffic.down_bytes + traffic.up_bytes) as f64;
+        let percent = 100.0 * bytes(&again) / bytes(first);
+        let result = format!(
+            "{percent:.2} %: {} of {} received, {} of {} sent, in {:.1} s",
+            megabytes(again.down_bytes),
+            megabytes(first.down_bytes),
+            megabytes(again.up_bytes),
+            megabytes(first.up_bytes),
+            run.seconds,
+        );
+        let row = Row::new("bytes of a restart, to those of the first run", result)
+            .shown_as("second run, seconds", number(run.seconds, 1))
+            .shown_as("second run, % of the first run's bytes", number(percent, 2));
+        if !run.is_success {
+            return Ok(row.requiring("exit code 0", false));
+        }
+        Ok(row.aiming_at(format!("under {RESTART_PERCENT_MAX} %"), percent < RESTART_PERCENT_MAX))
+    }
+
+    pub(super) fn one_more_follow(&mut self, collector: &Collector) -> anyhow::Result<[Row; 2]> {
+        eprintln!("Following one more person");
+        let (newcomer, list) = self.world.follow_one_more().context("everybody is followed")?;
+        self.publish(std::slice::from_ref(&list))?;
+        collector.run_once()?;
+        // The new contact list mentions the person, so it is among these.
+        let theirs = self.world.concerning(newcomer);
+        let deliveries = total(self.meter.take()).deliveries;
+        let (own, others): (Vec<&Delivery>, Vec<&Delivery>) =
+            deliveries.iter().partition(|delivery| theirs.contains(&short_id(delivery.id)));
+        let result = format!(
+            "{} by or about that person, {} others ({})",
+            count(own.len()),
+            count(others.len()),
+            megabytes(others.iter().map(|delivery| delivery.bytes).sum())
+        );
+        Ok([
+            Row::new("events received after one more follow", result)
+                .aiming_at("only that person's", others.is_empty())
+                .shown_as("one more follow: events by or about that person", count(own.len()))
+                .shown_as("one more follow: other events downloaded", count(others.len())),
+            found_row("reachable events found after it", &self.judge(&collector.stored()?)),
+        ])
+    }
+
+    pub(super) fn live_phase(&mut self, collector: &Collector) -> anyhow::Result<LivePhase> {
+        eprintln!("Following live");
+        let mut process = collector.start(&[])?;
+        let mut peaks = Peaks::default();
+        // Waits for a report, and returns its number of stored events.
+        let mut await_report = |time_max, is_awaited: &dyn Fn(&Value) -> bool| {
+            process.watch(time_max, |pid| {
+                peaks.sample(pid);
+                let report = collector.latest_report();
+                report["stored"].as_u64().filter(|_| is_awaited(&report))
+            })
+        };
+        let live = await_report(TIME_MAX, &|report| report["phase"] == "live")?;
+        let mut notes = self.world.fresh_notes(LIVE_NOTES);
+        notes.retain(|note| note.relays.iter().any(|relay| self.upstreams.contains_key(relay)));
+        let mut stored = live.context("the collector did not become live in time")?;
+        let awaited = stored + notes.len() as u64;
+        self.publish(&notes)?;
+        while stored < awaited
+            && let Some(now) = await_report(LIVE_SILENCE, &|report| report["stored"] != stored)?
+        {
+            stored = now;
+        }
+        await_report(LATE_COPIES, &|_| false)?;
+        process.stop();
+        let ids = collector.stored()?;
+        let stored = notes.iter().filter(|note| ids.contains(&short_id(note.event.id()))).count();
+        let copies = Copies::of(total(self.meter.take()).deliveries.iter(), Purpose::Live);
+        let result = format!("{stored} of {}", notes.len());
+        Ok(LivePhase {
+            peaks,
+            is_complete: stored == notes.len(),
+            notes: Row::new("notes published while it follows, stored", result)
+                .shown_as("live: notes published", count(notes.len()))
+                .shown_as("live: notes stored at once", count(stored)),
+            copies: Row::new("event bytes of live subscriptions, to distinct bytes", copies.text())
+                .shown_as("live: downloads of each note", number(copies.ratio(), 2)),
+        })
+    }
+
+    fn publish(&self, placed: &[Placed]) -> anyhow::Result<()> {
+        for (number, upstream) in &self.upstreams {
+            let here = placed.iter().filter(|placed| placed.relays.contains(number));
+            let events: Vec<_> = here.map(|placed| placed.event.clone()).collect();
+            if !events.is_empty() {
+                world::publish(upstream.address, &events)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn judge(&self, stored: &Ids) -> Judgement {
+        self.world.judge(stored, &self.upstreams.keys().copied().collect::<Vec<_>>())
+    }
+}
+
+/// The traffic of all upstreams together.
+fn total(upstreams: BTreeMap<usize, Traffic>) -> Traffic {
+    Traffic {
+        down_bytes: upstreams.values().map(|one| one.down_bytes).sum(),
+        up_bytes: upstreams.values().map(|one| one.up_bytes).sum(),
+        deliveries: upstreams.into_values().flat_map(|one| one.deliveries).collect(),
+    }
+}
+
+impl Copies {
+    fn of<'d>(deliveries: impl Iterator<Item = &'d Delivery>, purpose: Purpose) -> Self {
+        let mut copies = Self::default();
+        let mut seen = Ids::new();
+        for delivery in deliveries.filter(|delivery| delivery.purpose == purpose) {
+            copies.bytes += delivery.bytes;
+            if seen.insert(short_id(delivery.id)) {
+                copies.distinct_bytes += delivery.bytes;
+            }
+        }
+        copies
+    }
+
+    fn ratio(&self) -> f64 {
+        self.bytes as f64 / self.distinct_bytes as f64
+    }
+
+    fn text(&self) -> String {
+        if self.bytes == 0 {
+            return "none".to_owned();
+        }
+        let [all, distinct] = [self.bytes, self.distinct_bytes].map(megabytes);
+        format!("{:.2}: {all} to {distinct}", self.ratio())
+    }
+}
+
+/// Whether a store has all reachable events and no others. Prints the first that are wrong.
+pub(super) fn is_exact(judgement: &Judgement) -> bool {
+    for event in judgement.missing.iter().take(NAMED_MAX) {
+        eprintln!("missing: {} of kind {} by {}", event.id(), event.kind().0, event.pubkey());
+    }
+    for id in judgement.unwanted.iter().take(NAMED_MAX) {
+        eprintln!("unwanted: the id begins with {id:032x}");
+    }
+    judgement.reachable > 0 && judgement.missing.is_empty() && judgement.unwanted.is_empty()
+}
+
+pub(super) fn found_row(measure: &str, judgement: &Judgement) -> Row {
+    let result = format!(
+        "{} of {}, and {} unwanted",
+        count(judgement.reachable - judgement.missing.len()),
+        count(judgement.reachable),
+        count(judgement.unwanted.len())
+    );
+    Row::new(measure, result)
+        .requiring("all, and none unwanted", is_exact(judgement))
+        .only_in_report()
+}

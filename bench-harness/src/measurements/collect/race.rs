@@ -1,0 +1,101 @@
+//! The time of the collector against that of `strfry sync` from each upstream in turn.
+//!
+//! Only relays with NIP-77 that are neither slow nor rate-limited run, and no meter stands between. strfry
+//! is given the plan, as the fewest filters, and connects to no dead relay. The collector starts from the
+//! follower's key, and finds the other ports closed.
+
+use std::time::Instant;
+
+use zeolite_loadgen::world::World;
+
+use super::collector::{Collector, TIME_MAX};
+use super::network::found_row;
+use super::relays::{Quirk, Relays};
+use crate::data::results::number;
+use crate::data::scenario::Mechanism;
+use crate::data::table::{Row, count};
+use crate::testbed::bench::Bench;
+use crate::testbed::corpus::export_ids;
+use crate::testbed::engine::{Installed, STRFRY};
+use crate::testbed::instance::Instance;
+use crate::testbed::stall::StallWatch;
+
+const SPEEDUP_MIN: f64 = 15.0;
+
+pub(super) fn run(
+    bench: &Bench<'_>,
+    engines: &[Installed],
+    relays: &mut Relays<'_>,
+    world: &World,
+) -> anyhow::Result<Vec<Row>> {
+    const MEASURE: &str = "time against `strfry sync` from each upstream in turn";
+    let Some(strfry) = engines.iter().find(|engine| engine.name() == STRFRY) else {
+        return Ok(vec![Row::new(MEASURE, "not measured without strfry")]);
+    };
+    let upstreams = relays.start_directly(&[Quirk::None, Quirk::Private])?;
+    eprintln!("Collecting from the {} fast relays with NIP-77", upstreams.len());
+    let collect = || {
+        let collector = Collector::new(bench, world)?;
+        settle_disk();
+        anyhow::Ok((collector.run_once()?, collector.stored()?))
+    };
+    // A run takes seconds, so that one stall of the disk would decide it.
+    let mut runs = vec![collect()?];
+    eprintln!("The same with strfry");
+    let peer = bench.empty(strfry)?;
+    let (commands, peer_seconds) = sync_in_turn(&peer, world, &upstreams)?;
+    runs.extend([collect()?, collect()?]);
+    runs.sort_by(|(one, _), (other, _)| one.seconds.total_cmp(&other.seconds));
+    let range = format!("{:.2} to {:.2}", runs[0].0.seconds, runs[2].0.seconds);
+    let are_complete = runs.iter().all(|(run, _)| run.is_success);
+    let (ours, stored) = runs.swap_remove(1);
+
+    let speedup = peer_seconds / ours.seconds;
+    let result = format!(
+        "1/{speedup:.1}: {:.2} s ({range}) for {} events; {commands} commands of strfry take {peer_seconds:.1} s for {}",
+        ours.seconds,
+        count(stored.len()),
+        count(export_ids(&peer)?.len()),
+    );
+    let measure = format!("{MEASURE}, on the {} fast ones with NIP-77", upstreams.len());
+    let judgement = world.judge(&stored, &upstreams);
+    let is_met = are_complete && judgement.missing.is_empty() && speedup >= SPEEDUP_MIN;
+    Ok(vec![
+        Row::new(measure, result)
+            .aiming_at(format!("at most 1/{SPEEDUP_MIN}"), is_met)
+            .shown_as("only the fast relays with NIP-77, seconds", number(ours.seconds, 2))
+            .shown_as("the same by `strfry sync`, seconds", number(peer_seconds, 1)),
+        found_row("reachable events found in that run", &judgement),
+    ])
+}
+
+/// Writes out what earlier steps have left in memory, which would delay the syncs of a timed run.
+fn settle_disk() {
+    rustix::fs::sync();
+}
+
+/// Runs one command per filter, since NIP-77 compares one at a time. Returns their number and seconds.
+fn sync_in_turn(
+    store: &Instance<'_>,
+    world: &World,
+    upstreams: &[usize],
+) -> anyhow::Result<(usize, f64)> {
+    let mut commands = Vec::new();
+    for upstream in upstreams {
+        let events = world.events_of(*upstream);
+        for filter in world.filters(*upstream) {
+            // This spares strfry the refusal of gift wraps without a login.
+            if events.iter().any(|event| filter.matches(event.view())) {
+                commands.push((world.url(*upstream), [format!("--filter={filter}")]));
+            }
+        }
+    }
+    settle_disk();
+    let start = Instant::now();
+    for (url, flags) in &commands {
+        let mut sync = store.sync(Mechanism::Negentropy, url, "down", flags)?;
+        let mut stall = StallWatch::new(vec![sync.id()], None, TIME_MAX);
+        sync.finish_checking(start, TIME_MAX, || stall.check())?;
+    }
+    Ok((commands.len(), start.elapsed().as_secs_f64()))
+}

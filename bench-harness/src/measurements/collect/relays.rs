@@ -1,0 +1,248 @@
+//! The real relays of a world: their makes, their stores and their processes.
+//!
+//! Each relay has two ports. Lists name the first, where either the relay itself listens, or the meter,
+//! which forwards to the relay on the second.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use zeolite_loadgen::world::{self, Meter, Port, World};
+
+use super::network::{Network, Upstream};
+use crate::data::scenario::Mechanism;
+use crate::data::table::count;
+use crate::testbed::bench::Bench;
+use crate::testbed::engine::{self, Installed, STRFRY, ZEOLITE};
+use crate::testbed::instance::Instance;
+use crate::testbed::line::{Line, LineSpeed};
+use crate::testbed::process::Process;
+
+const NOSTR_RS_RELAY: &str = "nostr-rs-relay";
+
+/// A make without an import holds only its newest events: nostr-rs-relay takes 3 ms and more for each.
+const PUBLISHED_MAX: usize = 1_000;
+
+/// The line of `just bench-sync-slow`.
+const SLOW: LineSpeed =
+    LineSpeed { round_trip: Duration::from_millis(100), bits_per_s: Some(20_000_000) };
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Quirk {
+    None,
+    /// It serves direct messages and gift wraps only after a login.
+    Private,
+    NoNip77,
+    Slow,
+    RateLimited,
+    /// Nothing listens on its port.
+    Dead,
+}
+
+/// A make and its quirk. zeolite stands in for a make that is not installed.
+pub(super) type Site = (&'static str, Quirk);
+
+/// The indexer, and then the other relays by falling popularity.
+pub(super) const SITES: &[Site] = &[
+    (ZEOLITE, Quirk::None),
+    (STRFRY, Quirk::None),
+    (ZEOLITE, Quirk::None),
+    (ZEOLITE, Quirk::NoNip77),
+    (STRFRY, Quirk::Private),
+    (ZEOLITE, Quirk::Dead),
+    (ZEOLITE, Quirk::Private),
+    (STRFRY, Quirk::None),
+    (ZEOLITE, Quirk::Dead),
+    (ZEOLITE, Quirk::NoNip77),
+    (ZEOLITE, Quirk::None),
+    (NOSTR_RS_RELAY, Quirk::NoNip77),
+    (STRFRY, Quirk::None),
+    (ZEOLITE, Quirk::Dead),
+    (ZEOLITE, Quirk::RateLimited),
+    (NOSTR_RS_RELAY, Quirk::NoNip77),
+    (STRFRY, Quirk::Slow),
+    (ZEOLITE, Quirk::None),
+    (ZEOLITE, Quirk::Dead),
+    (ZEOLITE, Quirk::NoNip77),
+];
+
+/// A relay that is not dead.
+struct Relay<'a> {
+    /// It stands before the instance, so that it ends before its directory is removed.
+    process: Option<Process>,
+    line: Option<Line>,
+    instance: Instance<'a>,
+    quirk: Quirk,
+    own_port: Port,
+}
+
+pub(super) struct Relays<'a> {
+    /// By their numbers in the world.
+    alive: BTreeMap<usize, Relay<'a>>,
+    listed_ports: Vec<Port>,
+}
+
+impl<'a> Relays<'a> {
+    /// Makes a world, fills the relays' stores, and leaves in the world what they serve. None runs afterwards.
+    pub(super) fn load(
+        bench: &Bench<'_>,
+        engines: &'a [Installed],
+        sites: &[Site],
+        events: usize,
+        follows: usize,
+    ) -> anyhow::Result<(Self, World)> {
+        eprintln!("Spreading {} events over {} relays", count(events), sites.len());
+        let listed_ports = Port::reserve(sites.len())?;
+        let mut world = World::new(events, follows, listed_ports.iter().map(Port::url).collect());
+        let mut alive = BTreeMap::new();
+        let mut imports = Vec::new();
+        for (number, own_port) in Port::reserve(sites.len())?.into_iter().enumerate() {
+            let (make, quirk) = sites[number];
+            if quirk != Quirk::Dead {
+                let installed = engines.iter().find(|engine| engine.name() == make);
+                let instance = bench.empty(installed.unwrap_or(engine::zeolite()?))?;
+                let mut relay = Relay { process: None, line: None, instance, quirk, own_port };
+                imports.push(relay.start_import(&world, number)?);
+                alive.insert(number, relay);
+            }
+        }
+        for ((number, relay), import) in alive.iter_mut().zip(imports) {
+            let name = relay.instance.installed.name();
+            let loaded = relay.finish_loading(import, &mut world, *number);
+            loaded.with_context(|| format!("cannot load relay {number} ({name})"))?;
+        }
+        Ok((Self { alive, listed_ports }, world))
+    }
+
+    /// Such as `10 zeolite, 4 strfry, 4 dead`.
+    pub(super) fn makes(&self) -> String {
+        let mut makes: BTreeMap<&str, usize> = BTreeMap::new();
+        for relay in self.alive.values() {
+            *makes.entry(relay.instance.installed.name()).or_default() += 1;
+        }
+        let makes: String = makes.iter().map(|(name, count)| format!("{count} {name}, ")).collect();
+        format!("{makes}{} dead", self.listed_ports.len() - self.alive.len())
+    }
+
+    /// Starts the relays with these quirks on the ports that the lists name, and gives their numbers.
+    pub(super) fn start_directly(&mut self, quirks: &[Quirk]) -> anyhow::Result<Vec<usize>> {
+        let mut started = Vec::new();
+        for (number, relay) in &mut self.alive {
+            if quirks.contains(&relay.quirk) {
+                relay.start(self.listed_ports[*number].address().port(), relay.quirk)?;
+                started.push(*number);
+            }
+        }
+        Ok(started)
+    }
+
+    /// Starts all relays, with a meter on the ports that the lists name.
+    pub(super) fn behind_meter(&mut self, world: World) -> anyhow::Result<Network> {
+        let meter = Meter::new()?;
+        let mut upstreams = BTreeMap::new();
+        for (number, relay) in &mut self.alive {
+            let address = relay.own_port.address();
+            relay.start(address.port(), relay.quirk)?;
+            if relay.quirk == Quirk::Slow {
+                relay.line = Some(Line::start(address, SLOW)?);
+            }
+            let target = relay.line.as_ref().map_or(address, Line::address);
+            meter.forward(*number, &self.listed_ports[*number], target)?;
+            let engine = &relay.instance.installed.engine;
+            let has_nip77 =
+                engine.can_serve(Mechanism::Negentropy) && relay.quirk != Quirk::NoNip77;
+            let about = match relay.quirk {
+                Quirk::None => engine.name.clone(),
+                quirk => format!("{}, {quirk:?}", engine.name),
+            };
+            upstreams.insert(*number, Upstream { about, address, has_nip77 });
+        }
+        Ok(Network { world, meter, upstreams })
+    }
+}
+
+impl Relay<'_> {
+    /// Gives `None` for a make without an import.
+    fn start_import(&mut self, world: &World, number: usize) -> anyhow::Result<Option<Process>> {
+        if self.instance.installed.engine.import.is_empty() {
+            return Ok(None);
+        }
+        self.configure(self.own_port.address().port(), Quirk::None)?;
+        let path = self.instance.dir().join("events.ndjson");
+        let mut file = BufWriter::new(File::create(&path)?);
+        for event in world.events_of(number) {
+            file.write_all(event.json())?;
+            file.write_all(b"\n")?;
+        }
+        file.flush()?;
+        self.instance.import(&path).map(Some)
+    }
+
+    fn finish_loading(
+        &mut self,
+        import: Option<Process>,
+        world: &mut World,
+        number: usize,
+    ) -> anyhow::Result<()> {
+        let is_imported = import.is_some();
+        if let Some(import) = import {
+            import.complete()?;
+        }
+        let address = self.own_port.address();
+        // A rate limit changes nothing about what is served, and would refuse these queries.
+        let quirk = if self.quirk == Quirk::RateLimited { Quirk::None } else { self.quirk };
+        self.start(address.port(), quirk)?;
+        let mut events = world.events_of(number);
+        if !is_imported {
+            events = &events[events.len().saturating_sub(PUBLISHED_MAX)..];
+            world::publish(address, events)?;
+        }
+        let served = world::served(address, events)?;
+        // Otherwise a broken relay would make "all reachable events" an empty claim.
+        ensure!(
+            3 * served.len() >= events.len(),
+            "it serves only {} of {} events",
+            served.len(),
+            events.len()
+        );
+        world.keep_only(number, &served);
+        self.stop();
+        Ok(())
+    }
+
+    fn configure(&mut self, port: u16, quirk: Quirk) -> anyhow::Result<()> {
+        let instance = &mut self.instance;
+        instance.set_port(port);
+        instance.reset_config()?;
+        if quirk == Quirk::Private {
+            instance.make_kinds_private()?;
+        }
+        if instance.installed.engine.is_zeolite() {
+            // A search index would be built while the collector is measured.
+            instance.set("search.enabled", false)?;
+            instance.set("negentropy.enabled", quirk != Quirk::NoNip77)?;
+            if quirk == Quirk::RateLimited {
+                instance.set("clients.queries_per_s", 50)?;
+                instance.set("clients.queries_burst", 100)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, port: u16, quirk: Quirk) -> anyhow::Result<()> {
+        self.stop();
+        self.configure(port, quirk)?;
+        self.process = Some(self.instance.start()?);
+        Ok(())
+    }
+
+    fn stop(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            // A relay waits for its clients before it ends.
+            process.first_client = None;
+            process.stop();
+        }
+    }
+}

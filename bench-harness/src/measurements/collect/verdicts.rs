@@ -1,0 +1,202 @@
+//! Whether the collector's verdicts are true, among simulated relays that are dead, paid, silent, former or
+//! strict about filters.
+
+use std::collections::BTreeSet;
+use std::thread;
+
+use anyhow::Context;
+use serde_json::Value;
+use zeolite_loadgen::world::{
+    Behaviour, INDEXER, Meter, Port, Profile, PubKey, SimulatedRelay, World,
+};
+
+use super::EVENTS_PER_AUTHOR;
+use super::collector::{Collector, Finished};
+use super::network::found_row;
+use crate::data::results::number;
+use crate::data::table::{Row, count};
+use crate::testbed::bench::Bench;
+
+const FOLLOWS_MAX: usize = 300;
+const FOLLOWS_PER_RELAY: usize = 3;
+const FORMER_NOTES: usize = 700;
+
+/// The time from the last stored event to the end of a run, and that of a run with nothing to store.
+const IDLE_SECONDS_MAX: f64 = 20.0;
+
+const PAGED: Behaviour = Behaviour::Relay { has_nip77: false, is_slow: false, is_limited: false };
+
+type Site = (Behaviour, Profile);
+
+/// The relays in lists repeat these, by falling popularity. Nine in twenty cannot be read.
+const SITES: [Site; 20] = [
+    (Behaviour::GOOD, Profile::Open),
+    (PAGED, Profile::Paid),
+    (Behaviour::GOOD, Profile::StrfryValidating),
+    (Behaviour::Closed, Profile::Open),
+    (PAGED, Profile::NeedsKinds),
+    (PAGED, Profile::Mute),
+    (PAGED, Profile::NeedsAuthors),
+    (Behaviour::HttpError("502 Bad Gateway"), Profile::Open),
+    (PAGED, Profile::Open),
+    (Behaviour::Silent, Profile::Open),
+    (Behaviour::GOOD, Profile::Open),
+    (Behaviour::Closed, Profile::Open),
+    (Behaviour::Relay { has_nip77: false, is_slow: true, is_limited: false }, Profile::Open),
+    (PAGED, Profile::Paid),
+    (Behaviour::GOOD, Profile::Open),
+    (Behaviour::Closed, Profile::Open),
+    (Behaviour::Relay { has_nip77: true, is_slow: false, is_limited: true }, Profile::Open),
+    (Behaviour::HttpError("404 Not Found"), Profile::Open),
+    (PAGED, Profile::Open),
+    (PAGED, Profile::Open),
+];
+
+/// A world whose relays run until this is dropped.
+struct Stage {
+    world: World,
+    /// By the numbers of the relays.
+    sites: Vec<Site>,
+    _meter: Meter,
+    _ports: Vec<Port>,
+}
+
+/// `events` is the size of the larger world, which bounds that of this one.
+pub(super) fn run(bench: &Bench<'_>, events: usize) -> anyhow::Result<Vec<Row>> {
+    let stage = Stage::new(FOLLOWS_MAX.min(events / EVENTS_PER_AUTHOR / 2))?;
+    let world = &stage.world;
+    let among = format!("{} follows on {} mixed relays", world.follows(), stage.sites.len() - 2);
+    eprintln!("Collecting {among}");
+    let collector = Collector::new(bench, world)?;
+    let first = collector.run_once()?;
+    let judgement = world.judge(&collector.stored()?, &stage.relays(Profile::serves_all));
+    let second = collector.run_once()?;
+    let unread = world.unread_follows(&stage.relays(Profile::serves_authors));
+    let idle = first.seconds - first.last_stored_seconds;
+    let aim = format!("at most {IDLE_SECONDS_MAX} s");
+    Ok(vec![
+        found_row(&format!("{among}: reachable events found"), &judgement)
+            .shown_as("mixed relays: events that can be reached", count(judgement.reachable))
+            .shown_as("mixed relays: of these, missing", count(judgement.missing.len())),
+        unread_row(&unread, [&first, &second])?,
+        stage.exit_codes(bench, &unread, [&first, &second])?,
+        Row::new("time of the first run", format!("{:.1} s", first.seconds)).only_in_report(),
+        Row::new("time from the last stored event to the end", format!("{idle:.1} s"))
+            .aiming_at(&aim, idle <= IDLE_SECONDS_MAX)
+            .shown_as("mixed relays: seconds from the last event to the end", number(idle, 1)),
+        Row::new("time of a second run", format!("{:.1} s", second.seconds))
+            .aiming_at(&aim, second.seconds <= IDLE_SECONDS_MAX)
+            .shown_as("mixed relays: second run, seconds", number(second.seconds, 1)),
+    ])
+}
+
+impl Stage {
+    fn new(follows: usize) -> anyhow::Result<Self> {
+        let listed = (follows / FOLLOWS_PER_RELAY).max(SITES.len());
+        let mut ports = Port::reserve(listed + 2)?;
+        let former_port = ports.pop().context("there are ports")?;
+        let events = 2 * follows * EVENTS_PER_AUTHOR;
+        let mut world = World::new(events, follows, ports.iter().map(Port::url).collect());
+        world.add_former_relay(former_port.url(), FORMER_NOTES);
+        ports.push(former_port);
+
+        let mut sites = vec![(Behaviour::GOOD, Profile::Open)];
+        sites.extend(SITES.iter().cycle().take(listed));
+        sites.push((PAGED, Profile::Open));
+        // The follower needs one relay that works, whatever the lot has given them.
+        sites[world.write_relays(world.follower())[0]] = SITES[0];
+        let meter = Meter::new()?;
+        for (number, (&(behaviour, profile), port)) in sites.iter().zip(&ports).enumerate() {
+            let held = world.events_of(number);
+            SimulatedRelay::start_as(&meter, number, port, behaviour, profile, held)?;
+        }
+        Ok(Self { world, sites, _meter: meter, _ports: ports })
+    }
+
+    fn relays(&self, serves: fn(Profile) -> bool) -> Vec<usize> {
+        let is_meant =
+            |number: &usize| self.sites[*number].0.is_alive() && serves(self.sites[*number].1);
+        (0..self.sites.len()).filter(is_meant).collect()
+    }
+
+    /// Beside the follower's two runs, it names other people and relays, of which some can be read.
+    fn exit_codes(
+        &self,
+        bench: &Bench<'_>,
+        unread: &BTreeSet<PubKey>,
+        runs: [&Finished; 2],
+    ) -> anyhow::Result<Row> {
+        let world = &self.world;
+        let readable = self.relays(Profile::serves_authors);
+        // Silent relays would only add their timeouts.
+        let is_quick = |relay: &usize| {
+            self.sites[*relay] != (PAGED, Profile::Mute)
+                && self.sites[*relay].0 != Behaviour::Silent
+        };
+        let has_bad_relay = |person: &PubKey| {
+            let relays = world.write_relays(*person);
+            relays.iter().all(is_quick) && relays.iter().any(|relay| !readable.contains(relay))
+        };
+        let (lost, saved): (Vec<PubKey>, Vec<PubKey>) =
+            world.followed_keys().filter(has_bad_relay).partition(|person| unread.contains(person));
+        let saved = *saved.first().context("nobody has both a good and a bad relay")?;
+        let lost = *lost.first().context("nobody has only bad relays")?;
+        let relay_of = |profile: Profile, is_alive: bool| {
+            let number = self
+                .sites
+                .iter()
+                .position(|site| site.1 == profile && site.0.is_alive() == is_alive);
+            number.context("no relay has this profile")
+        };
+        let cases = [
+            (saved, INDEXER, true),
+            (saved, relay_of(Profile::NeedsKinds, true)?, true),
+            (saved, relay_of(Profile::Paid, true)?, false),
+            (saved, relay_of(Profile::Open, false)?, false),
+            (lost, INDEXER, false),
+        ];
+        let mut right = runs.iter().filter(|run| run.is_success).count();
+        // These runs are not timed, and mostly wait for dead relays.
+        thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for (person, named, is_success) in cases {
+                let collector = Collector::of(bench, world, person)?.with_flag("--inboxes", "none");
+                let collector = collector.with_flag("--from", world.url(named));
+                threads.push((scope.spawn(move || collector.run_once()), is_success));
+            }
+            for (thread, is_success) in threads {
+                let run = thread.join().expect("collecting does not panic")?;
+                right += usize::from(run.is_success == is_success);
+            }
+            anyhow::Ok(())
+        })?;
+        let all = runs.len() + cases.len();
+        let failing = cases.iter().filter(|(.., is_success)| !is_success).count();
+        let result = format!("{right} of {all}, of which {failing} must fail");
+        Ok(Row::new("right exit codes", result).requiring("all", right == all).only_in_report())
+    }
+}
+
+fn unread_row(expected: &BTreeSet<PubKey>, runs: [&Finished; 2]) -> anyhow::Result<Row> {
+    let mut omitted = BTreeSet::new();
+    let mut accused = BTreeSet::new();
+    for run in runs {
+        let listed = run.summary["unread_follows"].as_array().context("no `unread_follows`")?;
+        let key = |follow: &Value| PubKey::from_hex(follow["pubkey"].as_str()?).ok();
+        let listed: BTreeSet<PubKey> =
+            listed.iter().map(key).collect::<Option<_>>().context("no key")?;
+        omitted.extend(expected - &listed);
+        accused.extend(&listed - expected);
+    }
+    let result = format!(
+        "{} of {}, and {} wrongly",
+        count(expected.len() - omitted.len()),
+        count(expected.len()),
+        count(accused.len())
+    );
+    let is_right = !expected.is_empty() && omitted.is_empty() && accused.is_empty();
+    Ok(Row::new("unread follows that both runs list", result)
+        .requiring("all, and none wrongly", is_right)
+        .shown_as("mixed relays: follows who cannot be read", count(expected.len()))
+        .shown_as("mixed relays: of these, not reported", count(omitted.len())))
+}

@@ -1,0 +1,63 @@
+//! Populates a store whose pages are out of order, as on a relay that has run for a long time.
+//!
+//! Clients publish the oldest part of the corpus. The size limit is then set to what that takes, and
+//! a mirror brings the rest, which reuses the pages of evicted events.
+
+use anyhow::{Context, ensure};
+
+use super::HELD_PERCENT;
+use crate::data::scenario::Mechanism;
+use crate::testbed::bench::Bench;
+use crate::testbed::corpus::Corpus;
+use crate::testbed::instance::Instance;
+use crate::testbed::process::Samples;
+use crate::testbed::{generator, idle};
+
+const PUBLISHED_PERCENT: u64 = 45;
+
+/// The mirror and eviction alternate, with this much of the corpus in each step.
+const STEP_PERCENT: u64 = 15;
+
+/// The smallest value that the relay accepts.
+const LIMIT_BYTES_MIN: f64 = 1_048_576.0;
+
+/// Larger than any store of a benchmark.
+const UNREACHED_LIMIT_BYTES: i64 = 500 << 30;
+
+pub(super) fn fill(bench: &Bench<'_>, store: &Instance<'_>, corpus: &Corpus) -> anyhow::Result<()> {
+    bench.say(format!("aging a store of {}", store.installed.name()));
+    let events = (corpus.id.events * PUBLISHED_PERCENT / 100).to_string();
+    let ingest = ["ingest", "--once", "--shape", "64x50", "--events", &events];
+    let rows = generator::drive(&bench.launcher, store, &corpus.path, &ingest)?;
+    generator::check_rows(&rows).context("cannot fill the store over sockets")?;
+    let limit_bytes = limit_size(store, 1.0)?;
+    let corpora = corpus.path.parent().context("a corpus is in a folder")?;
+    let mut evicted_bytes = 0.0;
+    for from in (PUBLISHED_PERCENT..HELD_PERCENT).step_by(STEP_PERCENT as usize) {
+        let upstream = Instance::create(&bench.launcher, store.installed, corpora)?;
+        upstream.set("search.enabled", false)?;
+        bench.import(&upstream, corpus, &(from..from + STEP_PERCENT))?;
+        let source = upstream.start()?;
+        // Without the limit, the mirror stores everything and leaves eviction to the relay.
+        store.reset_config()?;
+        store.sync(Mechanism::Auto, &upstream.url(), "down", &[])?.complete()?;
+        source.stop();
+
+        store.set("store.events_bytes_max", limit_bytes)?;
+        let mut relay = store.start()?;
+        idle::wait(store, &mut relay, &mut Samples::default())?;
+        evicted_bytes += store.metrics()?.get("zeolite_evicted_bytes_total")?;
+        relay.stop();
+    }
+    ensure!(evicted_bytes > 0.0, "nothing was evicted: use more --events");
+    store.reset_config()
+}
+
+/// Sets the size limit to a share of the stored bytes that count toward it, and returns the limit.
+pub(super) fn limit_size(store: &Instance<'_>, share: f64) -> anyhow::Result<i64> {
+    // Only a store with a limit counts what is exempt from it.
+    store.set("store.events_bytes_max", UNREACHED_LIMIT_BYTES)?;
+    let limit_bytes = (store.counted_bytes()? * share).max(LIMIT_BYTES_MIN) as i64;
+    store.set("store.events_bytes_max", limit_bytes)?;
+    Ok(limit_bytes)
+}

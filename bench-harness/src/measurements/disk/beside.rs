@@ -1,0 +1,70 @@
+//! A client's latency while zeolite does bulk work. Every row starts with a cold cache and sends the
+//! same queries, so that it can be compared with the row `idle`.
+
+use std::fs;
+use std::process::Stdio;
+use std::time::Duration;
+
+use zeolite_loadgen::corpus::{Author, SEED};
+use zeolite_loadgen::report::Report;
+
+use super::aged::limit_size;
+use super::{Job, Rows};
+use crate::data::outcome::row;
+use crate::data::scenario::Mechanism;
+use crate::testbed::client::time_client;
+use crate::testbed::engine;
+use crate::testbed::instance::Instance;
+use crate::testbed::process::Samples;
+
+/// About half of a `network-v2` corpus.
+const FILTER: &str = r#"--filter={"kinds":[1,7]}"#;
+
+/// The share of the events that eviction leaves.
+const KEPT_SHARE: f64 = 0.5;
+
+impl Rows {
+    pub(super) fn beside(
+        &self,
+        case: &str,
+        store: &Instance<'_>,
+        job: Job,
+    ) -> anyhow::Result<Report> {
+        match job {
+            Job::BesideEviction => {
+                limit_size(store, KEPT_SHARE)?;
+                store.evict_store()?;
+            }
+            Job::BesideReindex => fs::remove_dir_all(store.store().join("search"))?,
+            _ => {}
+        }
+        let sink = Instance::create(&self.launcher, engine::zeolite()?, self.scratch.path())?;
+        let relay = store.start()?;
+        let mut samples = Samples::default();
+        samples.add(relay.id());
+        let process = match job {
+            Job::BesideMirror => Some(sink.sync(Mechanism::Auto, &store.url(), "down", &[])?),
+            Job::BesideFilteredNip77 => Some(sink.sync(
+                Mechanism::Negentropy,
+                &store.url(),
+                "down",
+                &[FILTER.to_owned()],
+            )?),
+            Job::BesideBan => {
+                // The first author of a corpus is the most active one.
+                let line = format!("admin banpubkey {}", Author::new(SEED, 0).pubkey);
+                Some(store.command(&line, Stdio::null())?)
+            }
+            _ => None,
+        };
+        let mut figures = time_client(store, self.load_time())?;
+        samples.add(relay.id());
+        figures.push(("read_mb", samples.read_bytes(0, u64::MAX) as f64 / 1e6));
+        if let Some(mut process) = process {
+            // It may still be running, but must not have failed.
+            process.succeeds_within(Duration::ZERO)?;
+        }
+        relay.stop();
+        Ok(row(case, &figures))
+    }
+}

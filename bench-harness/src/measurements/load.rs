@@ -1,0 +1,139 @@
+//! Scenarios of the load generator: a relay is started, and a driver runs against it.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{anyhow, bail};
+use zeolite_loadgen::report::{Report, Status};
+
+pub use crate::data::outcome::{Outcome, error_row};
+use crate::data::scenario::{CorpusChoice, Run, Scenario};
+use crate::testbed::bench::Bench;
+use crate::testbed::corpus::{Corpus, WHOLE};
+use crate::testbed::engine::{Installed, fill_words};
+use crate::testbed::generator;
+use crate::testbed::idle::{self, Work};
+use crate::testbed::instance::Instance;
+use crate::testbed::locked::MemoryLock;
+use crate::testbed::process::Samples;
+
+/// For a relay that has closed its sockets to end.
+const DEATH_MAX: Duration = Duration::from_millis(500);
+
+pub fn run<'a>(
+    bench: &mut Bench<'a>,
+    scenario: &Scenario,
+    run: &Run,
+    installed: &'a Installed,
+) -> anyhow::Result<Outcome> {
+    let corpus = bench.corpus(scenario)?;
+    let instance = match corpus.as_ref().zip(scenario.corpus.as_ref()) {
+        Some((corpus, choice)) => prepare(bench, installed, corpus, choice)?,
+        None => bench.empty(installed)?,
+    };
+    let mut words = run.load.split_whitespace();
+    let is_public = words.any(|word| installed.engine.public_cases.iter().any(|case| case == word));
+    if scenario.private_kinds && !is_public {
+        instance.make_kinds_private()?;
+    }
+    instance.configure_for(&scenario.name)?;
+    let is_in_memory = scenario.corpus.as_ref().is_some_and(CorpusChoice::is_in_memory);
+    let lock = is_in_memory.then(|| bench.lock_store(&instance)).transpose()?;
+    bench.say(format!("{}: {}", scenario.name, installed.name()));
+    let mut relay = instance.start()?;
+    let args = format!("run --url {} --pid {} {}", instance.url(), relay.id(), run.load);
+    let mut args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();
+    if is_public && !args.iter().any(|arg| arg == "--public") {
+        args.push("--public".to_owned());
+    }
+    let path = corpus.as_ref().map(|corpus| corpus.path.to_string_lossy().into_owned());
+    let args = fill_words(&args, &[("corpus", path.unwrap_or_default())]);
+    let mut load = generator::spawn(&bench.launcher, &args, instance.dir())?;
+    let mut samples = Samples::default();
+    let start = Instant::now();
+    let mut kills = scenario.kill_at_s.iter().map(|at| Duration::from_secs(*at)).peekable();
+    let ended = load.wait(Duration::from_secs(scenario.timeout_s), || {
+        samples.add(relay.id());
+        if let Some(status) = relay.exit_status() {
+            bail!("the relay died: {status}");
+        }
+        if kills.next_if(|at| start.elapsed() >= *at).is_some() {
+            relay.kill();
+            relay = instance.start()?;
+        }
+        Ok(())
+    });
+    let mut ended = ended.and_then(|status| generator::check_exit(&load, status));
+    drop(load);
+    let mut reports = generator::rows(instance.dir());
+    // A relay that dies closes its sockets first, and the load may end before the relay has.
+    if ended.is_ok()
+        && reports.iter().any(|report| report.status == Status::Error)
+        && let Ok(status) = relay.wait(DEATH_MAX, || Ok(()))
+    {
+        ended = Err(anyhow!("the relay died: {status}"));
+    }
+    if let Err(error) = ended {
+        // The driver's own error says less.
+        reports.retain(|report| report.status != Status::Error);
+        reports.push(error_row(&error));
+    }
+    if scenario.until_idle
+        && let Some(report) = reports.last_mut().filter(|report| report.status == Status::Passed)
+    {
+        Work::of_row(report, &instance, &mut relay, &mut samples)?.write_to(report);
+    }
+    if let Some(lock) = &lock {
+        check_reads(lock, &samples, &mut reports);
+    }
+    let with_usage = |mut report: Report| {
+        if let Some(label) = &run.label {
+            report.case += &format!(" {label}");
+        }
+        let window = report.window;
+        let usage = window.and_then(|window| samples.usage(window.from_unix_ms, window.to_unix_ms));
+        (report, usage)
+    };
+    let rows = reports.into_iter().map(with_usage).collect();
+    let stderr = Some(relay.last_words());
+    relay.stop();
+    Ok(Outcome { rows, stderr, corpus: corpus.map(|corpus| corpus.id) })
+}
+
+/// A row without a measured phase sums up those before it, and fails with them.
+fn check_reads(lock: &MemoryLock, samples: &Samples, reports: &mut [Report]) {
+    let mut most_bytes = 0;
+    for report in reports {
+        let read_bytes = match report.window {
+            Some(window) => samples.read_bytes(window.from_unix_ms, window.to_unix_ms),
+            None => most_bytes,
+        };
+        most_bytes = most_bytes.max(read_bytes);
+        lock.check(report, read_bytes);
+    }
+}
+
+/// An instance with the store and the memory that the scenario asks for.
+fn prepare<'a>(
+    bench: &mut Bench<'a>,
+    installed: &'a Installed,
+    corpus: &Corpus,
+    choice: &CorpusChoice,
+) -> anyhow::Result<Instance<'a>> {
+    let mut instance = if let Some(cache) = choice.cache {
+        bench.reading_instance(installed, corpus, cache)?
+    } else if choice.memory_percent.is_some() {
+        let instance = bench.fill(installed, corpus, &WHOLE)?;
+        idle::settle(&instance)?;
+        instance
+    } else if choice.import && choice.unsettled {
+        bench.fill(installed, corpus, &WHOLE)?
+    } else if choice.import {
+        bench.filled_instance(installed, corpus, WHOLE)?
+    } else {
+        bench.empty(installed)?
+    };
+    if let Some(percent) = choice.memory_percent {
+        instance.limit_memory(instance.memory_bytes(percent)?)?;
+    }
+    Ok(instance)
+}

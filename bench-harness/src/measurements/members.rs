@@ -1,0 +1,257 @@
+//! `zeolite-bench members`: the cost of a login and of a join on two private relays, one with few
+//! members and one with many. `docs/benchmarks/method.md` describes the rows.
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+use std::process::{ExitCode, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use clap::Args;
+use rand::seq::IndexedRandom;
+use serde_json::Value;
+use zeolite_loadgen::Target;
+use zeolite_loadgen::corpus::{Author, SEED};
+use zeolite_loadgen::cpu::CpuWatch;
+use zeolite_loadgen::members::{self as clients, EventId, MemberList, Notice, PubKey};
+
+use super::standalone;
+use crate::data::results::{folder_or_default, number};
+use crate::data::table::{Row, Table, count};
+use crate::testbed::bench::{Bench, progress_bar};
+use crate::testbed::client::{SILENCE, percentile_ms};
+use crate::testbed::instance::Instance;
+use crate::testbed::process::Process;
+
+/// The name of the command, of its files in a results folder, and of its place on the page.
+pub const NAME: &str = "members";
+
+/// The members of the small relay.
+const FEW: usize = 100;
+
+const LOGINS_PER_TURN: usize = 200;
+
+/// The small relay grows by so many members in its turn.
+const JOINS_PER_TURN: usize = 50;
+
+/// A relay is filled in steps of so many joins, over so many sockets.
+const FILL_STEP: usize = 2_000;
+const FILL_SOCKETS: usize = 100;
+
+/// The cost with many members may be so many times that with few.
+const RATIO_MAX: f64 = 2.0;
+
+const LIST_POLL_PERIOD: Duration = Duration::from_millis(100);
+
+const CODE: &str = "code-of-the-benchmark";
+
+/// The limits on queries are lifted for those that wait for the notices of one step.
+const CONFIG: &str = r#"
+listen = "127.0.0.1:{port}"
+db = "{dir}"
+log = "warn"
+relay.urls = ["ws://127.0.0.1:{port}"]
+policy.authors_only = true
+auth.members_only = true
+invites.enabled = true
+query.default_limit = "unlimited"
+query.max_limit = "unlimited"
+"#;
+
+const MEMBERS_EXAMPLES: &str = "\
+Examples:
+  zeolite-bench members                     about 2 minutes on two cores
+  zeolite-bench members 5000 --rounds 4     a short trial
+
+The exit code is 1 if an answer is wrong or a signed list is too large. A missed target of time only says MISSED.";
+
+#[derive(Args, Debug)]
+#[command(after_help = MEMBERS_EXAMPLES)]
+pub struct MembersArgs {
+    /// Members of the large relay; the small one has 100
+    #[arg(value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
+    pub members: u32,
+    /// Turns of each relay, with 200 logins and 50 joins in each
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub rounds: u32,
+    /// Folder to write [default: results/DATE]
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+}
+
+/// What one kind of request has cost in all turns.
+#[derive(Default)]
+struct Cost {
+    times: Vec<Duration>,
+    cpu: Duration,
+}
+
+/// The process comes before its directory, so that it is dropped first.
+struct PrivateRelay<'a> {
+    process: Process,
+    _instance: Instance<'a>,
+    /// The information document (NIP-11).
+    document: Value,
+    target: Target,
+    members: &'a [Author],
+    /// The id of the one note that all members ask for.
+    note: EventId,
+    logins: Cost,
+    joins: Cost,
+    /// The CPU time of the joins, and of all that the relay has signed because of them.
+    signed_joins_cpu: Duration,
+}
+
+impl<'a> PrivateRelay<'a> {
+    /// Starts a relay, and lets the members join.
+    fn fill(bench: &Bench<'_>, members: &'a [Author]) -> anyhow::Result<Self> {
+        let instance = bench.zeolite()?;
+        instance.configure(CONFIG)?;
+        let process = instance.start()?;
+        instance.command(&format!("admin createclaim {CODE}"), Stdio::null())?.complete()?;
+
+        let target = Target::new(&instance.url(), None, SILENCE)?;
+        let steps = members.chunks(FILL_STEP);
+        let progress = progress_bar(2 * steps.len())?;
+        for step in progress.wrap_iter(steps.clone()) {
+            ensure!(!bench.launcher.is_interrupted(), "interrupted");
+            clients::join(&target, step, CODE, FILL_SOCKETS)?;
+        }
+        for step in progress.wrap_iter(steps) {
+            ensure!(!bench.launcher.is_interrupted(), "interrupted");
+            clients::await_notices(&target, &members[0], Notice::Joined, step)?;
+        }
+        progress.finish_and_clear();
+        Ok(Self {
+            note: clients::post(&target, &members[0])?,
+            document: serde_json::from_str(&instance.get("/", "application/nostr+json")?)?,
+            process,
+            _instance: instance,
+            target,
+            members,
+            logins: Cost::default(),
+            joins: Cost::default(),
+            signed_joins_cpu: Duration::ZERO,
+        })
+    }
+
+    /// Ends with the same members, and with nothing left to sign.
+    fn take_turn(&mut self, guests: &[Author]) -> anyhow::Result<()> {
+        let mut rng = rand::rng();
+        let readers: Vec<&Author> =
+            (0..LOGINS_PER_TURN).filter_map(|_| self.members.choose(&mut rng)).collect();
+        let watch = CpuWatch::start(self.process.id())?;
+        self.logins.times.extend(clients::read(&self.target, &readers, self.note)?);
+        self.logins.cpu += watch.elapsed()?;
+
+        let watch = CpuWatch::start(self.process.id())?;
+        self.joins.times.extend(clients::join(&self.target, guests, CODE, 1)?);
+        self.joins.cpu += watch.elapsed()?;
+        clients::await_notices(&self.target, &self.members[0], Notice::Joined, guests)?;
+        self.signed_joins_cpu += watch.elapsed()?;
+
+        clients::leave(&self.target, guests)?;
+        clients::await_notices(&self.target, &self.members[0], Notice::Removed, guests)?;
+        self.await_list().map(drop)
+    }
+
+    /// Waits for a signed list that names only members, and at least as many as the small relay has.
+    fn await_list(&self) -> anyhow::Result<MemberList> {
+        let own_key = self.document["self"].as_str().context("the relay has no key")?;
+        let own_key = PubKey::from_hex(own_key)?;
+        let members: HashSet<PubKey> = self.members.iter().map(|it| it.pubkey).collect();
+        let start = Instant::now();
+        loop {
+            let list = clients::member_list(&self.target, &self.members[0], own_key)?;
+            let others = list.keys.difference(&members).count();
+            if others == 0 && list.keys.len() >= FEW {
+                return Ok(list);
+            }
+            let keys = list.keys.len();
+            ensure!(start.elapsed() < SILENCE, "the list has {keys} keys, {others} of non-members");
+            thread::sleep(LIST_POLL_PERIOD);
+        }
+    }
+
+    /// Gives the row, and the list that it describes.
+    fn list_row(&self) -> anyhow::Result<(Row, MemberList)> {
+        let limit = self.document["limitation"]["max_message_length"].as_u64();
+        let limit = usize::try_from(limit.context("the relay names no limit for messages")?)?;
+        let list = self.await_list()?;
+        let row = Row::new(
+            format!("signed list of {} members", count(self.members.len())),
+            format!("{} bytes, with {} members", count(list.bytes), count(list.keys.len())),
+        );
+        Ok((row.requiring(format!("at most {} bytes", count(limit)), list.bytes <= limit), list))
+    }
+}
+
+pub fn run(args: &MembersArgs) -> anyhow::Result<ExitCode> {
+    standalone::run(NAME, &folder_or_default(args.out.as_deref()), |bench| measure(bench, args))
+}
+
+fn measure(bench: &Bench<'_>, args: &MembersArgs) -> anyhow::Result<Table> {
+    let many = args.members as usize;
+    let rounds = args.rounds as usize;
+    let people = Author::many(SEED, many + rounds * JOINS_PER_TURN);
+    let (members, guests) = people.split_at(many);
+    let mut relays =
+        [PrivateRelay::fill(bench, &members[..FEW])?, PrivateRelay::fill(bench, members)?];
+
+    let progress = progress_bar(rounds)?;
+    for (round, guests) in progress.wrap_iter(guests.chunks(JOINS_PER_TURN)).enumerate() {
+        ensure!(!bench.launcher.is_interrupted(), "interrupted");
+        for relay in [round % 2, (round + 1) % 2] {
+            relays[relay].take_turn(guests)?;
+        }
+    }
+    progress.finish_and_clear();
+
+    let mut table = Table::new(format!("just bench-members {many} --rounds {rounds}"));
+    table.about = format!(
+        "The ratio is the cost with {} members divided by the cost with {FEW}, over {} logins and {} joins on each relay. {}",
+        count(many),
+        count(rounds * LOGINS_PER_TURN),
+        count(guests.len()),
+        bench.circumstances()?,
+    );
+    table.rows = cost_rows(&relays);
+    table.rows.extend(list_rows(&relays)?);
+    table.page_columns =
+        vec![format!("{FEW} members"), format!("{} members", count(many)), "ratio".to_owned()];
+    Ok(table)
+}
+
+fn list_rows([small, large]: &[PrivateRelay<'_>; 2]) -> anyhow::Result<[Row; 2]> {
+    let (small_row, small_list) = small.list_row()?;
+    let (large_row, large_list) = large.list_row()?;
+    let bytes = [count(small_list.bytes), count(large_list.bytes), "-".to_owned()];
+    let keys = [count(small_list.keys.len()), count(large_list.keys.len()), "-".to_owned()];
+    Ok([
+        small_row.shown_in_columns("signed list, bytes", bytes),
+        large_row.shown_in_columns("signed list, members in it", keys),
+    ])
+}
+
+fn cost_rows(relays: &[PrivateRelay<'_>; 2]) -> Vec<Row> {
+    let row = |measure: &str, cost_ms: &dyn Fn(&PrivateRelay<'_>) -> f64| {
+        let [few_ms, many_ms] = relays.each_ref().map(cost_ms);
+        let ratio = many_ms / few_ms;
+        let result = format!("{ratio:.2}: {} ms to {} ms", number(many_ms, 3), number(few_ms, 3));
+        let cells = [number(few_ms, 3), number(many_ms, 3), number(ratio, 2)];
+        Row::new(measure, result)
+            .aiming_at(format!("at most {RATIO_MAX}"), ratio <= RATIO_MAX)
+            .shown_in_columns(format!("{measure}, ms"), cells)
+    };
+    let each_ms = |cpu: Duration, cost: &Cost| cpu.as_secs_f64() * 1e3 / cost.times.len() as f64;
+    vec![
+        row("login, median", &|relay| percentile_ms(&relay.logins.times, 50)),
+        row("login, p99", &|relay| percentile_ms(&relay.logins.times, 99)),
+        row("login, relay CPU", &|relay| each_ms(relay.logins.cpu, &relay.logins)),
+        row("join, median", &|relay| percentile_ms(&relay.joins.times, 50)),
+        row("join, p99", &|relay| percentile_ms(&relay.joins.times, 99)),
+        row("join, relay CPU", &|relay| each_ms(relay.joins.cpu, &relay.joins)),
+        row("join and signing, relay CPU", &|relay| each_ms(relay.signed_joins_cpu, &relay.joins)),
+    ]
+}

@@ -1,0 +1,243 @@
+//! Runs scenarios: lists a measurement for each round, scenario and relay, and records their rows.
+
+use std::path::PathBuf;
+
+use anyhow::{bail, ensure};
+use zeolite_loadgen::report::{Report, Status};
+
+use super::sync::options::{SyncOptions, SyncSetup};
+use super::{disk, growth, load, sync, transfer};
+use crate::data::outcome::{Outcome, error_row};
+use crate::data::results::{
+    Folder, Machine, Record, RunInfo, Skipped, date_and_time, folder_or_default,
+};
+use crate::data::scenario::{GROWTH, Kind, Run, SHORT, Scenario};
+use crate::testbed::args::CommonArgs;
+use crate::testbed::bench::{Bench, progress_bar};
+use crate::testbed::engine::{self, Installed};
+use crate::testbed::process::{Launcher, MemoryLimit};
+
+/// Roughly how long a measurement takes on two cores, its preparation included.
+const SHORT_S: u64 = 10;
+const FULL_S: u64 = 40;
+const DISK_JOB_S: u64 = 18;
+const GROWTH_S_PER_100_000: u64 = 13;
+const SYNC_S_PER_100_000: u64 = 20;
+
+/// Measures the sets and scenarios of these names, and gives the results folder.
+pub(crate) fn run(
+    scenarios: &[Scenario],
+    names: &[String],
+    events: Option<u64>,
+    asked: &SyncSetup,
+    common: &CommonArgs,
+) -> anyhow::Result<PathBuf> {
+    if let Some(name) = names.iter().find(|name| !scenarios.iter().any(|one| one.is_in(name))) {
+        bail!("no set and no scenario is called {name}: `zeolite-bench list` shows them");
+    }
+    let (engines, mut skipped) =
+        engine::select(engine::load(&common.engine_file)?, &common.engine)?;
+    let short = names.iter().any(|name| name == SHORT);
+    let rounds = common.rounds.or(short.then_some(1));
+    let (measurements, left_out) = plan(scenarios, names, &engines, rounds, asked);
+    skipped.extend(left_out);
+    for Skipped { name, reason } in &skipped {
+        eprintln!("Without {name}: {reason}");
+    }
+    ensure!(!measurements.is_empty(), "no relay is here that can be measured");
+    let seconds = measurements.iter().map(|measurement| {
+        let own = measurement.scenario.corpus.as_ref().map(|choice| choice.events);
+        match (&measurement.task, events.or(own)) {
+            _ if short => SHORT_S,
+            (Task::SyncFrom(..), Some(events)) => SYNC_S_PER_100_000 * events / 100_000,
+            (Task::Disk(_), _) => DISK_JOB_S * measurement.scenario.run.len() as u64,
+            (Task::Growth, Some(events)) => GROWTH_S_PER_100_000 * events / 100_000,
+            _ => FULL_S,
+        }
+    });
+    let (count, minutes) = (measurements.len(), seconds.sum::<u64>().div_ceil(60));
+    let relays: Vec<&str> = engines.iter().map(Installed::name).collect();
+    eprintln!("{count} measurements of {}: about {minutes} min", relays.join(" and "));
+
+    let launcher = Launcher::new()?;
+    let out = folder_or_default(common.out.as_deref());
+    let mut folder = Folder::create(&out)?;
+    let mut info = RunInfo {
+        date: date_and_time(),
+        asked: names.to_vec(),
+        machine: Machine::describe(&out)?,
+        engines: engines.iter().map(Installed::identity).collect(),
+        skipped,
+        complete: false,
+    };
+    folder.describe(&info)?;
+
+    let progress = progress_bar(measurements.len())?;
+    let mut bench = Bench::new(launcher.clone(), common, events, short, progress, &out)?;
+    for measurement in &measurements {
+        let outcome = measurement.run(&mut bench);
+        if launcher.is_interrupted() {
+            break;
+        }
+        for record in measurement.records(&bench, outcome) {
+            folder.append(&record)?;
+        }
+        bench.progress.inc(1);
+    }
+    // Removes the stores.
+    drop(bench);
+    info.complete = !launcher.is_interrupted();
+    folder.describe(&info)?;
+    Ok(out)
+}
+
+struct Measurement<'a> {
+    scenario: &'a Scenario,
+    round: u32,
+    /// Whom the rows are about; the sink of a sync.
+    engine: &'a Installed,
+    task: Task<'a>,
+}
+
+enum Task<'a> {
+    Load(&'a Run),
+    Transfer,
+    Growth,
+    /// With the relay's memory, in per cent of its store.
+    Disk(u64),
+    SyncFrom(&'a Installed, SyncSetup),
+}
+
+/// All measurements in their order, and what a relay cannot do.
+fn plan<'a>(
+    scenarios: &'a [Scenario],
+    names: &'a [String],
+    engines: &'a [Installed],
+    rounds: Option<u32>,
+    asked: &SyncSetup,
+) -> (Vec<Measurement<'a>>, Vec<Skipped>) {
+    let (mut measurements, mut left_out) = (Vec::new(), Vec::new());
+    let no_limit = MemoryLimit::new(1 << 30).err().map(|error| format!("{error:#}"));
+    let rounds_of = |scenario: &Scenario| rounds.unwrap_or(scenario.rounds);
+    for round in 0..scenarios.iter().map(rounds_of).max().unwrap_or(0) {
+        for scenario in scenarios.iter().filter(|scenario| round < rounds_of(scenario)) {
+            let Some(set) = names.iter().find(|name| scenario.is_in(name)) else { continue };
+            let limit = scenario.corpus.as_ref().and_then(|choice| choice.memory_percent);
+            let is_limited = limit.is_some() || scenario.name == GROWTH;
+            let mut skip = |relays: &str, reason: &str| {
+                if round == 0 {
+                    let name = format!("{} of {relays}", scenario.name);
+                    left_out.push(Skipped { name, reason: reason.to_owned() });
+                }
+            };
+            let mut able = Vec::new();
+            for engine in engines {
+                match (engine.engine.why_unsupported(scenario), &no_limit) {
+                    (Some(reason), _) => skip(engine.name(), &format!("unsupported: {reason}")),
+                    (None, Some(reason)) if is_limited => skip(engine.name(), reason),
+                    _ => able.push(engine),
+                }
+            }
+            // The relay that comes second finds a warm machine.
+            if round % 2 == 1 {
+                able.reverse();
+            }
+            let mut add = |engine, task| {
+                measurements.push(Measurement { scenario, round, engine, task });
+            };
+            match scenario.kind {
+                Kind::Transfer => {
+                    for engine in &able {
+                        match limit {
+                            _ if scenario.name == GROWTH => add(engine, Task::Growth),
+                            Some(percent) => add(engine, Task::Disk(percent)),
+                            None => add(engine, Task::Transfer),
+                        }
+                    }
+                }
+                Kind::Load => {
+                    for run in scenario.runs_in(set) {
+                        able.iter().for_each(|engine| add(engine, Task::Load(run)));
+                    }
+                }
+                Kind::Sync => {
+                    let only_source = scenario.source.as_deref().or(asked.source.as_deref());
+                    let mut sinks = named(&able, asked.sink.as_deref());
+                    sinks.retain(|sink| round == 0 || asked.single_round_sink != Some(sink.name()));
+                    for source in named(&able, only_source) {
+                        for &sink in &sinks {
+                            let pair = [source.name(), sink.name()].join(" → ");
+                            match sync_setup(scenario, asked, source, sink) {
+                                Some(setup) => add(sink, Task::SyncFrom(source, setup)),
+                                None => skip(&pair, "unsupported: no sync command for this method"),
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+    (measurements, left_out)
+}
+
+/// The relay with this name, or all of them.
+fn named<'a>(relays: &[&'a Installed], name: Option<&str>) -> Vec<&'a Installed> {
+    relays.iter().copied().filter(|relay| name.is_none_or(|name| name == relay.name())).collect()
+}
+
+/// How one relay mirrors another in a scenario; `None` if this pair cannot.
+fn sync_setup(
+    scenario: &Scenario,
+    asked: &SyncSetup,
+    source: &Installed,
+    sink: &Installed,
+) -> Option<SyncSetup> {
+    let preferred = scenario.mechanism.unwrap_or(asked.options.mechanism);
+    let mechanisms = [preferred].into_iter().chain(scenario.fallback_mechanism);
+    let mut options =
+        mechanisms.map(|mechanism| SyncOptions { mechanism, ..asked.options.clone() });
+    let options = options.find(|options| sync::is_supported(options, source, sink))?;
+    Some(SyncSetup { options, ..asked.clone() })
+}
+
+impl<'a> Measurement<'a> {
+    fn run(&self, bench: &mut Bench<'a>) -> anyhow::Result<Outcome> {
+        match &self.task {
+            Task::Load(run) => load::run(bench, self.scenario, run, self.engine),
+            Task::Transfer => transfer::run(bench, self.scenario, self.engine),
+            Task::Growth => growth::run(bench, self.scenario, self.engine),
+            Task::Disk(percent) => disk::run(bench, self.scenario, self.engine, *percent),
+            Task::SyncFrom(source, setup) => {
+                sync::measure(bench, self.scenario, setup, source, self.engine)
+            }
+        }
+    }
+
+    /// A measurement that failed is a row that says why.
+    fn records(&self, bench: &Bench<'_>, outcome: anyhow::Result<Outcome>) -> Vec<Record> {
+        let outcome = outcome.unwrap_or_else(|error| {
+            let mut row = error_row(&error);
+            if let Task::SyncFrom(source, setup) = &self.task {
+                row = sync::describe(row, source.name(), setup);
+            }
+            Outcome { rows: vec![(row, None)], ..Outcome::default() }
+        });
+        let public = |text: String| bench.without_paths(self.engine, &text);
+        let record = |(mut report, usage): (Report, _)| {
+            report.scenario.clone_from(&self.scenario.name);
+            report.error = report.error.map(public);
+            let stderr =
+                outcome.stderr.clone().filter(|_| report.status != Status::Passed).map(public);
+            let corpus = outcome.corpus.clone();
+            Record {
+                engine: self.engine.identity(),
+                corpus,
+                round: self.round,
+                report,
+                usage,
+                stderr,
+            }
+        };
+        outcome.rows.into_iter().map(record).collect()
+    }
+}

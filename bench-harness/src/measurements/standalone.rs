@@ -1,0 +1,25 @@
+//! Runs a measurement that has its own command, and whose result is a [`Table`].
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use crate::data::table::Table;
+use crate::testbed::bench::Bench;
+use crate::testbed::process::INTERRUPTED;
+
+/// Writes the table to `out` and prints it. Fails if a result is wrong.
+pub(crate) fn run(
+    name: &str,
+    out: &Path,
+    measure: impl FnOnce(&Bench<'_>) -> anyhow::Result<Table>,
+) -> anyhow::Result<ExitCode> {
+    let bench = Bench::plain(out)?;
+    let table = measure(&bench);
+    if bench.launcher.is_interrupted() {
+        return Ok(ExitCode::from(INTERRUPTED));
+    }
+    let table = table?;
+    println!("{}\n\nReport: {}", table.markdown(), table.write(out, name)?.display());
+    table.check()?;
+    Ok(ExitCode::SUCCESS)
+}

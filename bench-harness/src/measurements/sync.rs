@@ -1,0 +1,365 @@
+//! Mirroring: the sync command of one relay brings its store and another relay to the same events.
+//! The transferred events are read from exports of the stores.
+
+mod arrivals;
+pub(crate) mod options;
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use zeolite_loadgen::corpus::Stored;
+use zeolite_loadgen::report::Report;
+use zeolite_loadgen::world::{self, short_id};
+
+use self::options::{Direction, SyncOptions, SyncSetup};
+use crate::data::outcome::{Outcome, add_check, error_row, row};
+use crate::data::results::Usage;
+use crate::data::scenario::Scenario;
+use crate::testbed::bench::Bench;
+use crate::testbed::corpus::{Corpus, Ids, Part, WHOLE, export_ids};
+use crate::testbed::engine::Installed;
+use crate::testbed::idle::Work;
+use crate::testbed::instance::Instance;
+use crate::testbed::line::Line;
+use crate::testbed::process::Samples;
+use crate::testbed::stall::StallWatch;
+
+/// Follows the source's name in the case of a second sync into the same store.
+pub(crate) const REPEAT: &str = ", repeat";
+
+/// The table of an engine file that restores the relay's default limits.
+const STOCK: &str = "sync:stock";
+
+/// Direct messages and gift wraps, which a relay may withhold from an unauthenticated client.
+const PRIVATE_KINDS: [u16; 2] = [4, 1059];
+
+/// A peer may lack one in so many of the offered events and keep its row: that changes its time
+/// by less than two runs differ.
+const SHORTFALL_ONE_IN: u64 = 100;
+
+/// Lacking events whose ids a row names.
+const NAMED_MAX: usize = 5;
+
+/// What a sink may lack of the events that it accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Shortfall {
+    None,
+    Small,
+}
+
+/// A relay that takes part, and what it held before.
+struct Side<'a> {
+    instance: Instance<'a>,
+    before: Rc<Ids>,
+    /// The events that the next sync must bring to the other side.
+    offered: Rc<Ids>,
+    /// The events that the relay has after it has imported the whole corpus: it may refuse the
+    /// rest.
+    accepted: Rc<Ids>,
+}
+
+impl<'a> Side<'a> {
+    fn prepare(
+        bench: &mut Bench<'a>,
+        installed: &'a Installed,
+        corpus: &Corpus,
+        part: Part,
+    ) -> anyhow::Result<Self> {
+        let before = bench.filled(installed, corpus, part.clone())?.ids()?;
+        Ok(Self {
+            accepted: bench.filled(installed, corpus, WHOLE)?.ids()?,
+            offered: Rc::clone(&before),
+            before,
+            instance: bench.filled_instance(installed, corpus, part)?,
+        })
+    }
+}
+
+/// Source and sink as local (runs the command) and remote (is connected to), or the reverse.
+fn by_role<T>(direction: Direction, first: T, second: T) -> (T, T) {
+    match direction {
+        Direction::Up => (first, second),
+        Direction::Down | Direction::Both => (second, first),
+    }
+}
+
+pub fn is_supported(options: &SyncOptions, source: &Installed, sink: &Installed) -> bool {
+    let (local, remote) = by_role(options.direction, source, sink);
+    local.engine.sync_command(options.mechanism).is_some()
+        && remote.engine.can_serve(options.mechanism)
+}
+
+pub fn run<'a>(
+    bench: &mut Bench<'a>,
+    scenario: &Scenario,
+    options: &SyncOptions,
+    source: &'a Installed,
+    sink: &'a Installed,
+) -> anyhow::Result<Outcome> {
+    let setup = SyncSetup { options: options.clone(), ..SyncSetup::default() };
+    measure(bench, scenario, &setup, source, sink)
+}
+
+pub(crate) fn measure<'a>(
+    bench: &mut Bench<'a>,
+    scenario: &Scenario,
+    setup: &SyncSetup,
+    source: &'a Installed,
+    sink: &'a Installed,
+) -> anyhow::Result<Outcome> {
+    let options = &setup.options;
+    let name = source.name();
+    let corpus = bench.corpus(scenario)?.context("the scenario has no corpus")?;
+    // The sink lacks the newest events. If events go both ways, the source lacks the oldest.
+    let missing = options.missing_percent();
+    let source_part = if options.direction == Direction::Both { missing..100 } else { WHOLE };
+    let mut source = Side::prepare(bench, source, &corpus, source_part)?;
+    let sink = Side::prepare(bench, sink, &corpus, 0..100 - missing)?;
+    // In the other directions, a relay with stock limits would reject a part of the corpus.
+    if setup.realistic && options.direction == Direction::Down {
+        source.instance.configure_for(STOCK)?;
+        source.offered = Rc::new(&*source.before - &withheld(&source.instance, &corpus)?);
+    }
+    let (_, remote) = by_role(options.direction, &source.instance, &sink.instance);
+    let line = options.line().map(|speed| Line::start(remote.address(), speed)).transpose()?;
+    bench.say(format!("{}: {name} -> {}", scenario.name, sink.instance.installed.name()));
+
+    let mut pair = Pair { scenario, setup, source, sink, line };
+    let (report, usage) = pair.sync(bench)?;
+    let mut rows = vec![(describe(report, name, setup), usage)];
+    if setup.realistic {
+        pair.source.offered = Rc::default();
+        pair.sink.offered = Rc::default();
+        let (mut report, usage) =
+            pair.sync(bench).unwrap_or_else(|error| (error_row(&error), None));
+        // The cost of a repeat is the comparison, not its few events.
+        report.figures.retain(|name, _| !name.contains("_per_"));
+        rows.push((describe(report, &format!("{name}{REPEAT}"), setup), usage));
+    }
+    Ok(Outcome { rows, stderr: None, corpus: Some(corpus.id) })
+}
+
+/// Gives a row its case and parameters.
+pub(crate) fn describe(mut report: Report, case: &str, setup: &SyncSetup) -> Report {
+    let options = &setup.options;
+    report.case = case.to_owned();
+    report.params.insert("mechanism".to_owned(), format!("{:?}", options.mechanism).into());
+    report.params.insert("direction".to_owned(), options.direction_name().into());
+    if let Some(round_trip_ms) = options.round_trip_ms {
+        report.params.insert("round_trip_ms".to_owned(), round_trip_ms.into());
+    }
+    if let Some(mbit_per_s) = options.mbit_per_s {
+        report.params.insert("mbit_per_s".to_owned(), mbit_per_s.into());
+    }
+    if setup.realistic {
+        report.params.insert("realistic".to_owned(), true.into());
+    }
+    report
+}
+
+/// The source's name, and the suffix that marks a repeat.
+pub(crate) fn split_case(case: &str) -> (&str, &str) {
+    case.split_at(case.trim_end_matches(REPEAT).len())
+}
+
+/// The private events of the corpus that a relay does not return when asked for their ids.
+fn withheld(instance: &Instance<'_>, corpus: &Corpus) -> anyhow::Result<Ids> {
+    let mut private = Vec::new();
+    let mut withheld = Ids::new();
+    for event in Stored::open(&corpus.path)? {
+        let event = event?;
+        if PRIVATE_KINDS.contains(&event.kind().0) {
+            withheld.insert(short_id(event.id()));
+            private.push(event);
+        }
+    }
+    let relay = instance.start()?;
+    for id in world::served(instance.address(), &private)? {
+        withheld.remove(&short_id(id));
+    }
+    relay.stop();
+    Ok(withheld)
+}
+
+/// Two stores that are ready to be synced.
+struct Pair<'a> {
+    scenario: &'a Scenario,
+    setup: &'a SyncSetup,
+    source: Side<'a>,
+    sink: Side<'a>,
+    line: Option<Line>,
+}
+
+impl Pair<'_> {
+    /// Starts the remote relay, syncs once, stops the relay and checks the stores.
+    fn sync(&mut self, bench: &Bench<'_>) -> anyhow::Result<(Report, Option<Usage>)> {
+        let direction = self.setup.options.direction;
+        let (_, remote) = by_role(direction, &self.source.instance, &self.sink.instance);
+        let lock = bench.lock_store(remote)?;
+        let relay = remote.start()?;
+        let traffic_before = self.line.as_ref().map(Line::traffic);
+        let mut served = Samples::default();
+        let mut run = || self.run_command(relay.id(), &mut served);
+        let ((seconds, spent), new) = if self.setup.realistic {
+            arrivals::during(remote.address(), run)?
+        } else {
+            (run()?, Ids::new())
+        };
+        relay.stop();
+        if !new.is_empty() && direction != Direction::Up {
+            Rc::make_mut(&mut self.source.offered).extend(&new);
+            Rc::make_mut(&mut self.sink.accepted).extend(&new);
+        }
+
+        let mut moved = Moved::between(&self.source, &self.sink)?;
+        if direction == Direction::Both {
+            moved.add(Moved::between(&self.sink, &self.source)?);
+        }
+        let read_bytes = served.read_bytes(0, u64::MAX);
+        let served = served.usage(0, u64::MAX).unwrap_or_default();
+        let (source_usage, sink_usage) = by_role(direction, spent, served);
+        let mut report = moved.report(seconds, [source_usage, sink_usage]);
+        lock.warn(&mut report, read_bytes);
+        if self.scenario.until_idle {
+            let mut work = Work { events: moved.arrived as f64, seconds, cpu_s: sink_usage.cpu_s };
+            work.add_start(&self.sink.instance)?;
+            work.write_to(&mut report);
+        }
+        if let Some((before, after)) = traffic_before.zip(self.line.as_ref().map(Line::traffic)) {
+            let figures = &mut report.figures;
+            figures.insert("down_bytes".to_owned(), (after.down_bytes - before.down_bytes) as f64);
+            figures.insert("up_bytes".to_owned(), (after.up_bytes - before.up_bytes) as f64);
+        }
+        Ok((report, Some(sink_usage)))
+    }
+
+    /// Returns the sync command's seconds and resources, and samples the remote relay into `served`.
+    fn run_command(&self, relay_pid: u32, served: &mut Samples) -> anyhow::Result<(f64, Usage)> {
+        let options = &self.setup.options;
+        let (local, remote) =
+            by_role(options.direction, &self.source.instance, &self.sink.instance);
+        let address = self.line.as_ref().map_or(remote.address(), Line::address);
+        let url = format!("ws://{address}");
+        let start = Instant::now();
+        let mut command = local.sync(options.mechanism, &url, &options.direction_name(), &[])?;
+        let time_max = Duration::from_secs(self.scenario.timeout_s);
+        let mut stall =
+            StallWatch::new(vec![command.id(), relay_pid], self.line.as_ref(), time_max);
+        command.finish_checking(start, time_max, || {
+            served.add(relay_pid);
+            stall.check()
+        })
+    }
+}
+
+/// Events that one side had and the other lacked.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Moved {
+    offered: u64,
+    arrived: u64,
+    /// Did not arrive, although the relay accepts them when it imports them.
+    lost: Vec<u128>,
+    /// Whether a sink lacks more than it may.
+    is_failed: bool,
+}
+
+impl Moved {
+    fn between(from: &Side<'_>, to: &Side<'_>) -> anyhow::Result<Self> {
+        let after = export_ids(&to.instance)?;
+        let is_zeolite = to.instance.installed.engine.is_zeolite();
+        let shortfall = if is_zeolite { Shortfall::None } else { Shortfall::Small };
+        Ok(Self::count(&from.offered, &to.before, &after, &to.accepted).judge(shortfall))
+    }
+
+    fn count(offered: &Ids, before: &Ids, after: &Ids, accepted: &Ids) -> Self {
+        let mut moved = Self::default();
+        for id in offered.difference(before) {
+            moved.offered += 1;
+            moved.arrived += u64::from(after.contains(id));
+            if !after.contains(id) && accepted.contains(id) {
+                moved.lost.push(*id);
+            }
+        }
+        moved.lost.sort_unstable();
+        moved
+    }
+
+    fn judge(self, shortfall: Shortfall) -> Self {
+        let lost_max = match shortfall {
+            Shortfall::None => 0,
+            Shortfall::Small => self.offered / SHORTFALL_ONE_IN,
+        };
+        Self { is_failed: self.lost.len() as u64 > lost_max, ..self }
+    }
+
+    fn add(&mut self, other: Self) {
+        self.offered += other.offered;
+        self.arrived += other.arrived;
+        self.lost.extend(other.lost);
+        self.is_failed |= other.is_failed;
+    }
+
+    fn report(&self, seconds: f64, [source, sink]: [Usage; 2]) -> Report {
+        let arrived = self.arrived as f64;
+        let mut figures =
+            vec![("events", arrived), ("seconds", seconds), ("offered", self.offered as f64)];
+        if self.arrived > 0 {
+            figures.extend([
+                ("events_per_s", arrived / seconds),
+                ("source_cpu_us_per_event", source.cpu_s * 1e6 / arrived),
+                ("sink_cpu_us_per_event", sink.cpu_s * 1e6 / arrived),
+            ]);
+        }
+        let mut warnings = Vec::new();
+        if !self.lost.is_empty() {
+            figures.push(("lacking", self.lost.len() as f64));
+            let named = self.lost.iter().take(NAMED_MAX);
+            let ids: Vec<String> = named.map(|id| format!("{id:032x}")).collect();
+            warnings.push(format!("ids of lacking events begin with {}", ids.join(", ")));
+        }
+        let mut report = Report { warnings, ..row("", &figures) };
+        let name = "events that the sink accepts and still lacks";
+        add_check(&mut report, name, 0, self.lost.len() as u64, !self.is_failed);
+        report
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_loadgen::report::Status;
+
+    use super::*;
+
+    #[test]
+    fn a_sink_may_refuse_what_its_import_refuses_and_nothing_else() {
+        let ids = |ids: &[u128]| ids.iter().copied().collect::<Ids>();
+        let check = |after: &[u128], expected: [u64; 3]| {
+            let moved =
+                Moved::count(&ids(&[1, 2, 3, 4, 9]), &ids(&[1]), &ids(after), &ids(&[1, 2, 3]));
+            assert_eq!([moved.offered, moved.arrived, moved.lost.len() as u64], expected);
+        };
+        check(&[1, 2, 3], [4, 2, 0]);
+        check(&[1, 2], [4, 1, 1]);
+        check(&[], [4, 0, 2]);
+    }
+
+    #[test]
+    fn small_shortfall_is_a_figure_for_a_peer_and_a_failure_for_zeolite() {
+        let offered: Ids = (0..30_000).collect();
+        let check = |lacking: u128, shortfall, status| {
+            let after = (lacking..30_000).collect();
+            let moved = Moved::count(&offered, &Ids::new(), &after, &offered).judge(shortfall);
+            let report = moved.report(2.0, [Usage::default(); 2]);
+            assert_eq!(report.status, status, "{lacking} {shortfall:?}");
+            let shown = report.figures.get("lacking").copied();
+            assert_eq!(shown, (lacking > 0).then_some(lacking as f64));
+            assert_eq!(report.figures["events_per_s"], (30_000 - lacking) as f64 / 2.0);
+        };
+        check(0, Shortfall::None, Status::Passed);
+        check(1, Shortfall::None, Status::Failed);
+        check(3, Shortfall::Small, Status::Passed);
+        check(300, Shortfall::Small, Status::Passed);
+        check(301, Shortfall::Small, Status::Failed);
+    }
+}

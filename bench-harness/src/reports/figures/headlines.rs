@@ -1,0 +1,82 @@
+//! The first table of the page. Each line begins with a topic, and one section renews all lines of a topic.
+
+use super::large::MEAN_EOSE;
+use super::plan::{DISK_APPS, MBIT_PER_S, ROUND_TRIP_MS, SYNC_SLOW};
+use super::queries::{CPU, requests};
+use super::tables::{Measure, RATE, RELAYS, Rows, SECONDS, rounded};
+use super::writes::{IDLE_RATE, PUBLISHED};
+use crate::data::results::number;
+use crate::measurements::sync::REPEAT;
+use crate::reports::groups::corpus_of;
+use crate::testbed::engine::STRFRY;
+
+/// The lines that a scenario contributes.
+pub(super) fn lines(rows: &Rows<'_>) -> anyhow::Result<Vec<String>> {
+    let events = number(corpus_of(&rows.groups).map_or(0, |corpus| corpus.events) as f64, 0);
+    let line = match rows.scenario {
+        "apps" => {
+            let text = "relay CPU per request in µs, geometric mean";
+            let modes = requests(rows).into_iter().zip(["compressed", "uncompressed"]);
+            let lines = modes.map(|(rows, mode)| {
+                let workload =
+                    format!("Queries: {} typical app requests, {mode}", rows.cases.len());
+                line(&workload, &rows, CPU, text)
+            });
+            return lines.collect();
+        }
+        "publish" => {
+            let text = "events/s, including search indexing";
+            line("Publishing: 64 concurrent connections", &rows.only(&[PUBLISHED]), IDLE_RATE, text)
+        }
+        "sync" => {
+            let workload = format!("Mirroring: initial NIP-77 sync from strfry, {events} events");
+            line(&workload, &rows.only(&[STRFRY]), RATE, "events/s, excluding search indexing")
+        }
+        SYNC_SLOW => {
+            let workload = format!("Repeat sync: busy strfry with stock limits, {events} events");
+            let text = format!("seconds, over a {ROUND_TRIP_MS} ms, {MBIT_PER_S} Mbit/s link");
+            line(&workload, &rows.only(&[&format!("{STRFRY}{REPEAT}")]), SECONDS, &text)
+        }
+        DISK_APPS => {
+            let rows = rows.with(MEAN_EOSE);
+            let workload =
+                format!("Store larger than RAM: {} typical app requests", rows.cases.len());
+            line(&workload, &rows, MEAN_EOSE, "time to `EOSE` in ms, geometric mean")
+        }
+        _ => return Ok(Vec::new()),
+    };
+    Ok(vec![line?])
+}
+
+/// `workload` begins with its topic and a colon, and `text` describes the measure.
+fn line(workload: &str, rows: &Rows<'_>, measure: Measure, text: &str) -> anyhow::Result<String> {
+    let better = if measure.is_rate() { "higher" } else { "lower" };
+    let values = RELAYS.map(|relay| rows.mean(relay, measure).map_or("-".to_owned(), rounded));
+    let ratio = rounded(rows.ratio(measure)?);
+    let rounds = rows.groups.iter().map(|group| group.rounds()).min().unwrap_or(0);
+    Ok(format!("| {workload} | {text} | {better} | {} | {ratio} | {rounds} |", values.join(" | ")))
+}
+
+/// The table with the new lines of one topic in the place of its old ones.
+pub(super) fn replace(table: &str, new: &[String]) -> String {
+    let Some((topic, _)) = new.first().and_then(|line| line.split_once(':')) else {
+        return table.to_owned();
+    };
+    let mut lines: Vec<&str> = table.lines().collect();
+    let at = lines.iter().position(|line| line.starts_with(topic)).unwrap_or(lines.len());
+    lines.retain(|line| !line.starts_with(topic));
+    lines.splice(at..at, new.iter().map(String::as_str));
+    lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_other_topics_stay() {
+        let table = "| workload |\n| A: 1 |\n| A: 2 |\n| B: 3 |";
+        assert_eq!(replace(table, &["| A: 4 |".to_owned()]), "| workload |\n| A: 4 |\n| B: 3 |");
+        assert_eq!(replace(table, &[]), table);
+    }
+}

@@ -1,0 +1,124 @@
+//! Fills a section of the template `figures.md.in` with the tables of a run.
+
+use anyhow::{Context, bail, ensure};
+
+use super::headlines;
+use super::plan::{DAY, DISK, DISK_APPS, SYNC_SLOW};
+use super::tables::{RELAYS, Rows};
+use crate::data::grid::Grid;
+use crate::data::results::Results;
+use crate::data::scenario::Scenario;
+use crate::reports::groups::{Group, corpus_of, groups};
+use crate::reports::plot;
+use crate::testbed::args::{CommonArgs, defaults};
+use crate::testbed::engine::{STRFRY, ZEOLITE};
+use crate::testbed::locked::LOCKED;
+
+pub(super) const TEMPLATE: &str = include_str!("../../../figures.md.in");
+
+/// Returns a table for each `{table}` in a section of the template, in order.
+pub(super) type MakeTables = fn(&[Group<'_>]) -> anyhow::Result<Vec<Grid>>;
+
+/// A section in Markdown.
+#[derive(Default)]
+pub(super) struct Rendered {
+    pub(super) text: String,
+    pub(super) headlines: Vec<String>,
+    /// File names and SVG.
+    pub(super) pictures: Vec<(String, String)>,
+}
+
+/// Fails if a row did not pass or is missing: the page has no gaps.
+pub(super) fn render(
+    template: &str,
+    results: &Results,
+    scenarios: &[Scenario],
+    make_tables: MakeTables,
+) -> anyhow::Result<Rendered> {
+    ensure!(results.info.complete, "the run did not come to its end");
+    let mut groups = groups(&results.rows);
+    groups.retain(|group| RELAYS.contains(&group.engine));
+    // The case of a sync is its source.
+    let is_engine = |name: &str| results.info.engines.iter().any(|engine| engine.name == name);
+    groups.retain(|group| RELAYS.contains(&group.case) || !is_engine(group.case));
+    // These loads do not wait for a slow relay, and may overload a peer.
+    let may_fail =
+        |group: &Group<'_>| [DAY, DISK].contains(&group.scenario) && group.engine != ZEOLITE;
+    for group in groups.iter().filter(|group| !may_fail(group)) {
+        if let Some(failure) = group.failure() {
+            bail!("{} {} {}: {failure}", group.engine, group.scenario, group.case);
+        }
+    }
+    let mut text = template.replace("{measured}", &circumstances(results, &groups));
+    text = text.replace("{rounds}", &describe_rounds(&groups));
+    for table in make_tables(&groups)? {
+        text = text.replacen("{table}", &table.markdown(), 1);
+    }
+    let mut headlines = Vec::new();
+    let mut pictures = Vec::new();
+    for scenario in scenarios {
+        let rows = Rows::of(&groups, &scenario.name);
+        ensure!(!rows.groups.is_empty(), "{} was not measured", scenario.name);
+        text = text.replace(&format!("{{command {}}}", scenario.name), &command(scenario, &rows));
+        headlines.extend(headlines::lines(&rows)?);
+        for plot in &scenario.plot {
+            let name = format!("{}.svg", plot.name);
+            if text.contains(&format!("]({name})")) {
+                let svg = plot::draw(plot, &rows.groups)?;
+                pictures.push((name, svg.with_context(|| format!("{} is empty", plot.name))?));
+            }
+        }
+    }
+    Ok(Rendered { text, headlines, pictures })
+}
+
+fn circumstances(results: &Results, groups: &[Group<'_>]) -> String {
+    let info = &results.info;
+    let rows = || groups.iter().flat_map(|group| &group.rows);
+    let relays = info.engines.iter().filter(|relay| rows().any(|row| row.engine == **relay));
+    let versions: Vec<&str> = relays.map(|relay| relay.version.as_str()).collect();
+    let stores = match rows().filter_map(|row| row.report.params.get(LOCKED)?.as_bool()).min() {
+        Some(true) => " The stores were locked in memory.",
+        Some(false) => " The stores were not locked in memory, but no row read them from disk.",
+        None => "",
+    };
+    format!("{}\nRelays: {}.{stores}", info.machine.measured_on(&info.date), versions.join(", "))
+}
+
+/// Says whether a section's values are medians.
+fn describe_rounds(groups: &[Group<'_>]) -> String {
+    let most = groups.iter().map(Group::rounds).max().unwrap_or(0);
+    let expected = |group: &Group<'_>| if group.engine == STRFRY { 1 } else { most };
+    if most == 1 {
+        "Each value comes from a single round.".to_owned()
+    } else if groups.iter().all(|group| group.rounds() == most) {
+        format!("Each value is the median of {most} rounds.")
+    } else if groups.iter().all(|group| group.rounds() == expected(group)) {
+        format!("Each value is the median of {most} rounds, except that strfry sinks ran once.")
+    } else {
+        "The number of rounds differs between the scenarios; see their commands.".to_owned()
+    }
+}
+
+/// The command that repeats a scenario alone, with the size, the rounds and the relays of its rows.
+fn command(scenario: &Scenario, rows: &Rows<'_>) -> String {
+    let rounds = rows.groups.iter().map(|group| group.rounds()).max().unwrap_or(0);
+    let corpus = corpus_of(&rows.groups);
+    let mut recipe = match (rows.scenario, corpus.map(|corpus| corpus.events)) {
+        ("sync", Some(events)) => format!("bench-sync {events}"),
+        (SYNC_SLOW, Some(events)) => format!("bench-sync-slow {events}"),
+        (name @ (DISK | DISK_APPS), Some(events)) => {
+            format!("bench {name} --out DIR --events {events}")
+        }
+        (name, Some(events)) => format!("bench {name} --events {events}"),
+        (name, None) => format!("bench {name}"),
+    };
+    let has_own_shape = scenario.corpus.as_ref().is_some_and(|choice| choice.shape.is_some());
+    if let Some(corpus) = corpus
+        && !has_own_shape
+        && corpus.shape != defaults::<CommonArgs>().corpus
+    {
+        recipe += &format!(" --corpus {}", corpus.shape);
+    }
+    format!("just {recipe} --rounds {rounds} --engine {}", rows.relays.join(","))
+}

@@ -1,0 +1,147 @@
+//! What is measured for the page: built-in scenarios, at the sizes that the documents quote.
+
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+
+use super::tables::NOSFRY;
+use crate::data::scenario::{self, GROWTH, Kind, Scenario};
+use crate::measurements::collect::simulation::SimulateCollectArgs;
+use crate::measurements::collect::{self, CollectArgs};
+use crate::measurements::members::{self, MembersArgs};
+use crate::measurements::schedule;
+use crate::measurements::sync::options::SyncSetup;
+use crate::reports::report;
+use crate::testbed::args::{CommonArgs, defaults};
+use crate::testbed::engine::STRFRY;
+
+/// The scenario `sync` over the network link of `just bench-sync-slow`.
+pub(super) const SYNC_SLOW: &str = "sync-slow";
+pub(super) const ROUND_TRIP_MS: u64 = 100;
+pub(super) const MBIT_PER_S: u64 = 20;
+
+pub(super) const DAY: &str = "day-apps";
+pub(super) const DISK: &str = "disk";
+pub(super) const DISK_APPS: &str = "disk-apps";
+
+/// For everything in the README: the fewest rounds whose median ignores an outlier.
+const README_ROUNDS: u32 = 3;
+
+/// A store of a million events takes longer than the scenarios allow.
+const TIMEOUT_S: u64 = 3600;
+
+const MILLION: u64 = 1_000_000;
+
+const KILLS: u32 = 200;
+
+/// A trial has so many times fewer kills, simulated upstreams, authors and members.
+const TRIAL_DIVISOR: u32 = 20;
+
+/// The section, its scenario, the number of events if it differs from the scenario's, and the rounds.
+const STEPS: &[(&str, &str, Option<u64>, u32)] = &[
+    ("fanout", "fanout-scaling", None, README_ROUNDS),
+    ("fanout", "fanout-broadcast", None, README_ROUNDS),
+    ("churn", "churn", None, 2),
+    ("connections", "connections", None, 1),
+    ("ingest", "ingest", Some(50_000), 2),
+    ("publish", "publish", None, README_ROUNDS),
+    ("transfer", "transfer", Some(100_000), 2),
+    ("sync-slow", SYNC_SLOW, Some(10_000), README_ROUNDS),
+    ("messenger", "messenger", Some(200_000), 2),
+    ("search", "search", None, 1),
+    ("apps", "apps", None, README_ROUNDS),
+    ("day", DAY, None, 1),
+    ("visits", "visits", None, 2),
+    ("query", "query", Some(MILLION), 2),
+    ("query", "query-deflate", Some(MILLION), 1),
+    ("first-copy", "first-copy", None, 3),
+    ("sync", "sync", Some(MILLION), README_ROUNDS),
+    ("sync", "sync-paged", Some(MILLION), README_ROUNDS),
+    ("sync", "sync-auto", Some(MILLION), README_ROUNDS),
+    ("reconcile", "reconcile", None, 1),
+    ("disk-apps", DISK_APPS, None, README_ROUNDS),
+    ("disk", DISK, None, 1),
+    ("growth", GROWTH, None, 1),
+];
+
+pub(super) fn scenarios(section: &str) -> anyhow::Result<Vec<Scenario>> {
+    let built_in = scenario::load(&[])?;
+    let mut scenarios = Vec::new();
+    for &(_, step, events, rounds) in STEPS.iter().filter(|step| step.0 == section) {
+        let name = if step == SYNC_SLOW { "sync" } else { step };
+        let found = built_in.iter().find(|scenario| scenario.name == name);
+        let mut scenario = found.with_context(|| format!("no scenario is called {name}"))?.clone();
+        if step == SYNC_SLOW {
+            scenario.name = SYNC_SLOW.to_owned();
+            scenario.title = "Mirroring over a slow network link".to_owned();
+            scenario.summary.clear();
+            scenario.plot.clear();
+        }
+        scenario.sets.clear();
+        scenario.rounds = rounds;
+        scenario.timeout_s = TIMEOUT_S;
+        if let (Some(corpus), Some(events)) = (&mut scenario.corpus, events) {
+            corpus.events = events;
+        }
+        scenarios.push(scenario);
+    }
+    Ok(scenarios)
+}
+
+/// Runs a section's scenarios, and writes their results and report to `out`.
+pub(super) fn measure_scenarios(
+    section: &str,
+    out: &Path,
+    trial_events: Option<u64>,
+    common: &CommonArgs,
+) -> anyhow::Result<()> {
+    let scenarios = scenarios(section)?;
+    let names: Vec<String> = scenarios.iter().map(|one| one.name.clone()).collect();
+    let mut common = CommonArgs { out: Some(out.to_owned()), ..common.clone() };
+    if scenarios.iter().any(|scenario| scenario.kind == Kind::Sync) {
+        // It has no sync command.
+        common.engine.retain(|name| name != NOSFRY);
+    }
+    let mut setup = SyncSetup::default();
+    match section {
+        // strfry takes about eight minutes to receive a million events.
+        "sync" if common.rounds.is_none() => setup.single_round_sink = Some(STRFRY),
+        SYNC_SLOW => {
+            setup.options.round_trip_ms = Some(ROUND_TRIP_MS);
+            setup.options.mbit_per_s = Some(MBIT_PER_S);
+            setup.realistic = true;
+        }
+        // Relays keep slightly different events of `network-v2`, which would add to the differences.
+        "reconcile" => common.corpus = "classic-v2".to_owned(),
+        _ => {}
+    }
+    schedule::run(&scenarios, &names, trial_events, &setup, &common)?;
+    print!("{}", report::write(out, &scenarios)?);
+    Ok(())
+}
+
+/// `trial_events` replaces the size of the corpus.
+pub(super) fn measure_collecting(
+    out: &Path,
+    trial_events: Option<u64>,
+) -> anyhow::Result<ExitCode> {
+    let mut real = CollectArgs { kills: KILLS, out: Some(out.to_owned()), ..defaults() };
+    let mut simulated = SimulateCollectArgs { out: Some(out.to_owned()), ..defaults() };
+    if let Some(events) = trial_events {
+        real.events = events;
+        real.kills /= TRIAL_DIVISOR;
+        simulated.upstreams /= TRIAL_DIVISOR;
+        simulated.authors /= TRIAL_DIVISOR;
+    }
+    ensure!(collect::run(&real)? == ExitCode::SUCCESS, "interrupted");
+    collect::run_simulated(&simulated)
+}
+
+pub(super) fn measure_members(out: &Path, trial_events: Option<u64>) -> anyhow::Result<ExitCode> {
+    let mut args = MembersArgs { out: Some(out.to_owned()), ..defaults() };
+    if trial_events.is_some() {
+        args.members /= TRIAL_DIVISOR;
+    }
+    members::run(&args)
+}

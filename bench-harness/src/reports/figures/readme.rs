@@ -1,0 +1,89 @@
+//! The README repeats some of the page's tables and captions, and says where they were measured.
+
+use anyhow::Context;
+
+use super::sections::SECTIONS;
+use crate::reports::groups::distinct;
+
+/// The sections that the README quotes, and what it calls them.
+const QUOTED: [(&str, &str); 6] = [
+    ("apps", "queries"),
+    ("publish", "publishing"),
+    ("fanout", "fan-out"),
+    ("sync", "mirroring"),
+    ("sync-slow", "repeat sync"),
+    ("disk-apps", "store larger than RAM"),
+];
+
+/// Identifies a table by its first cell, and a caption by its opening words in bold. The rest of
+/// either can change between runs.
+fn key(block: &str) -> Option<&str> {
+    match block.strip_prefix("**") {
+        Some(caption) => caption.split("**").next(),
+        None => block.strip_prefix('|')?.split('|').next(),
+    }
+}
+
+/// Replaces each table and caption in the README with the page's version, if the page has one.
+pub(super) fn refresh(readme: &str, page: &str) -> anyhow::Result<String> {
+    let page = format!("{}\n\n{page}", origin(page)?);
+    let generated: Vec<&str> = page.split("\n\n").filter(|block| key(block).is_some()).collect();
+    let blocks = readme.split("\n\n").map(|block| {
+        match generated.iter().find(|other| key(other) == key(block)) {
+            Some(table) if block.starts_with('|') => narrow(table),
+            Some(caption) => caption.trim_end().to_owned(),
+            None => block.to_owned(),
+        }
+    });
+    Ok(blocks.collect::<Vec<_>>().join("\n\n"))
+}
+
+/// Leaves out the columns that only the page shows.
+fn narrow(table: &str) -> String {
+    let is_shown = |head: &str| match key(table) {
+        Some(" each event goes to ") => {
+            !head.ends_with("mean") && !head.ends_with("p99.9") && head != "events/s"
+        }
+        _ => !["events", "source CPU, us/event"].contains(&head),
+    };
+    let heads = table.split('|').map(str::trim);
+    let lines = table.lines().map(|line| {
+        let cells = line.split('|').zip(heads.clone()).filter(|(_, head)| is_shown(head));
+        cells.map(|(cell, _)| cell).collect::<Vec<_>>().join("|")
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Names the machine and the commit: once if the quoted sections share them, or else for each.
+fn origin(page: &str) -> anyhow::Result<String> {
+    let mut runs = Vec::new();
+    for section in SECTIONS {
+        if let Some((_, label)) = QUOTED.iter().find(|(name, _)| *name == section.name) {
+            let run = machine_and_build(section.find(page)?);
+            runs.push((
+                label,
+                run.with_context(|| format!("the page names no commit for {label}"))?,
+            ));
+        }
+    }
+    let mut text = "**Machine and commit:** ".to_owned();
+    let (_, first @ (machine, build)) = &runs[0];
+    if runs.iter().all(|(_, run)| run == first) {
+        return Ok(format!("{text}all figures are from {build}, on {machine}."));
+    }
+    text += "these differ between workloads, so compare figures only within one workload.";
+    for machine in distinct(runs.iter().map(|(_, (machine, _))| *machine)) {
+        let here = runs.iter().filter(|(_, run)| run.0 == machine);
+        let builds: Vec<_> = here.map(|(label, (_, build))| format!("{label} ({build})")).collect();
+        text += &format!("\n- On {machine}:\n  {}.", builds.join(",\n  "));
+    }
+    Ok(text)
+}
+
+/// Reads a section's `{measured}`. The build is zeolite's version and commit.
+fn machine_and_build(section: &str) -> Option<(&str, String)> {
+    let (_, rest) = section.split_once(" at commit ")?;
+    let (commit, machine) = rest.lines().next()?.split_once(", on ")?;
+    let version = rest.split_once("zeolite-relay ")?.1.split([' ', ',']).next()?;
+    Some((machine.trim_end_matches('.'), format!("{version} at `{commit}`")))
+}

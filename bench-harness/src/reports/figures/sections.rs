@@ -1,0 +1,222 @@
+//! The sections of the page. Each names its own date, commit and machine, so it can be renewed alone.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, bail};
+
+use self::Source::{Collecting, Members, Parts, ReportOnly, Scenarios};
+use super::page::{self, MakeTables, Rendered, TEMPLATE};
+use super::{headlines, large, parts, plan, queries, subscribers, writes};
+use crate::data::results::{Record, Results, date_and_time};
+use crate::data::table::Table;
+use crate::measurements::{collect, members};
+use crate::reports::groups::distinct;
+use crate::testbed::args::CommonArgs;
+use crate::testbed::engine;
+
+pub(super) struct Section {
+    /// For `--only`, and for its folder in a results folder.
+    pub(super) name: &'static str,
+    heading: &'static str,
+    source: Source,
+}
+
+/// What measures a section.
+#[derive(Clone, Copy)]
+enum Source {
+    Scenarios(MakeTables),
+    /// Scenarios that get a report, but leave the page as it is.
+    ReportOnly,
+    Collecting,
+    Members,
+    /// The names of `[[bench]]` targets, which are also their placeholders in the template.
+    Parts(&'static [&'static str]),
+}
+
+/// In the order of measuring: latencies come early, before large stores keep the disk busy.
+pub(super) const SECTIONS: &[Section] = &[
+    section("parts", "## Component benchmarks", Parts(&["batch", "compact", "frames", "deflate"])),
+    section("observers", "## Cost by number of observers", Parts(&["live"])),
+    section("fanout", "## Fan-out", Scenarios(subscribers::fan_out)),
+    section("churn", "## Subscription churn", Scenarios(subscribers::churn)),
+    section("connections", "## Connections", Scenarios(subscribers::connections)),
+    section("ingest", "### Short bursts", Scenarios(writes::ingest)),
+    section("publish", "## Publishing", Scenarios(writes::publish)),
+    section("transfer", "## Import and size", Scenarios(writes::transfer)),
+    section("sync-slow", "## Mirroring over a slow network link", Scenarios(writes::slow_link)),
+    section("messenger", "## Private messages", Scenarios(queries::messenger)),
+    section("search", "## Search", Scenarios(queries::search)),
+    section("apps", "## Queries from memory", Scenarios(queries::apps)),
+    section("day", "## Mixed workload", Scenarios(queries::day)),
+    section("query", "### Repeated filters", Scenarios(queries::repeated)),
+    section("sync", "## Mirroring", Scenarios(writes::mirroring)),
+    section("reconcile", "## Reconciling a nearly full sink", Scenarios(writes::reconcile)),
+    section("disk-apps", "## Queries on a store larger than RAM", Scenarios(large::apps)),
+    section("disk", "## Bulk work on a store larger than RAM", Scenarios(large::bulk_work)),
+    section("growth", "## Ingest as the store grows", Scenarios(large::growth)),
+    section("collecting", "## Collecting", Collecting),
+    section("members", "## Private relay logins and joins", Members),
+];
+
+/// Further names for `--only`, with the heading of the section that covers their workload.
+pub(super) const OFF_PAGE: &[Section] = &[
+    section("visits", "## Queries from memory", ReportOnly),
+    section("first-copy", "## Mirroring", ReportOnly),
+];
+
+const fn section(name: &'static str, heading: &'static str, source: Source) -> Section {
+    Section { name, heading, source }
+}
+
+impl Section {
+    pub(super) fn needs_peer(&self) -> bool {
+        matches!(self.source, Scenarios(..) | ReportOnly | Collecting)
+    }
+
+    /// Writes its results into a results folder. `events` makes it a trial.
+    pub(super) fn measure(
+        &self,
+        folder: &Path,
+        events: Option<u64>,
+        common: &CommonArgs,
+    ) -> anyhow::Result<()> {
+        match self.source {
+            Scenarios(_) | ReportOnly => {
+                plan::measure_scenarios(self.name, &folder.join(self.name), events, common)?;
+            }
+            Collecting => _ = plan::measure_collecting(folder, events)?,
+            Members => _ = plan::measure_members(folder, events)?,
+            Parts(benchmarks) => parts::measure(folder, benchmarks)?,
+        }
+        Ok(())
+    }
+
+    /// If its run failed, sets the results aside and repeats all of it, so that its rows share one commit.
+    pub(super) fn retry(&self, folder: &Path, common: &CommonArgs) -> anyhow::Result<()> {
+        let Some(results) = self.results(folder)? else { return Ok(()) };
+        if results.info.complete && results.rows.iter().all(Record::passed) {
+            return Ok(());
+        }
+        // A trial has other sizes than the plan.
+        let events = results.rows.iter().find_map(|row| Some(row.corpus.as_ref()?.events));
+        let own = folder.join(self.name);
+        if own.exists() {
+            fs::rename(&own, own.with_extension(format!("before-{}", date_and_time())))?;
+        }
+        self.measure(folder, events, common)
+    }
+
+    /// From its own folder, or else from the results folder itself if that has its scenarios.
+    fn results(&self, folder: &Path) -> anyhow::Result<Option<Results>> {
+        let own = folder.join(self.name);
+        if own.exists() {
+            return Results::read(&own).map(Some);
+        }
+        let Ok(mut results) = Results::read(folder) else { return Ok(None) };
+        let scenarios = plan::scenarios(self.name)?;
+        results.rows.retain(|row| scenarios.iter().any(|one| one.name == row.report.scenario));
+        let found = distinct(results.rows.iter().map(|row| row.report.scenario.as_str())).len();
+        Ok((found > 0 && found == scenarios.len()).then_some(results))
+    }
+
+    /// `None` if the results folder lacks it. Fails if a result is wrong.
+    pub(super) fn render(&self, folder: &Path) -> anyhow::Result<Option<Rendered>> {
+        let template = self.find(TEMPLATE)?;
+        let text = match self.source {
+            Scenarios(make_tables) => {
+                let Some(results) = self.results(folder)? else { return Ok(None) };
+                let scenarios = plan::scenarios(self.name)?;
+                return page::render(template, &results, &scenarios, make_tables).map(Some);
+            }
+            ReportOnly => {
+                let Some(results) = self.results(folder)? else { return Ok(None) };
+                if let Some(failure) = results.rows.iter().find_map(Record::failure) {
+                    bail!(failure);
+                }
+                return Ok(Some(Rendered::default()));
+            }
+            Collecting => fill_tables(template, folder, &[collect::REAL, collect::SIMULATED])?,
+            Members => fill_tables(template, folder, &[members::NAME])?,
+            Parts(benchmarks) => parts::fill(template, folder, benchmarks)?,
+        };
+        Ok(text.map(|text| Rendered { text, ..Rendered::default() }))
+    }
+
+    /// Its text as a page has it, from its heading to that of the next section.
+    pub(super) fn find<'a>(&self, page: &'a str) -> anyhow::Result<&'a str> {
+        let start_of = |text: &str, section: &Self| text.find(&format!("\n{}\n", section.heading));
+        let start =
+            start_of(page, self).with_context(|| format!("the page lacks {}", self.heading))?;
+        let rest = &page[start + 1..];
+        let end = SECTIONS.iter().filter_map(|next| start_of(rest, next)).min();
+        Ok(&rest[..end.unwrap_or(rest.len())])
+    }
+
+    /// The template with this section new, and with the others as the present page has them.
+    /// A section that was never measured is left out.
+    pub(super) fn renew(&self, present: &str, new: &Rendered) -> anyhow::Result<String> {
+        let table = present.split("\n\n").find(|block| block.starts_with("| workload |"));
+        let headlines =
+            headlines::replace(table.context("the page lacks its headlines")?, &new.headlines);
+        let mut page = engine::fill(TEMPLATE, &[("headlines", headlines)]);
+        for section in SECTIONS {
+            let template = section.find(TEMPLATE)?;
+            page = if section.name == self.name {
+                page.replacen(template, &new.text, 1)
+            } else if let Ok(text) = section.find(present) {
+                page.replacen(template, text, 1)
+            } else {
+                page.replacen(&format!("\n{template}"), "", 1)
+            };
+        }
+        Ok(page)
+    }
+}
+
+/// Inserts the tables that the commands of these names have written; `None` if one is not there.
+fn fill_tables(template: &str, folder: &Path, names: &[&str]) -> anyhow::Result<Option<String>> {
+    let mut text = template.to_owned();
+    for name in names {
+        let Some(table) = Table::read(folder, name)? else { return Ok(None) };
+        table.check()?;
+        text = text.replace(&format!("{{{name}}}"), &table.page_markdown());
+    }
+    Ok(Some(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PAGE: &str = include_str!("../../../../docs/benchmarks/README.md");
+
+    #[test]
+    fn other_sections_stay_as_they_are() {
+        for section in SECTIONS {
+            let text = format!("{}\n\nnew\n", section.heading);
+            let Ok(old) = section.find(PAGE) else { continue };
+            let expected = PAGE.replacen(old, &text, 1);
+            let page = section.renew(PAGE, &Rendered { text, ..Rendered::default() }).unwrap();
+            assert!(page == expected, "{}", section.name);
+        }
+    }
+
+    #[test]
+    fn absent_section_is_inserted_at_its_place() {
+        for section in SECTIONS {
+            let Ok(text) = section.find(PAGE) else { continue };
+            let without = PAGE.replacen(&format!("\n{text}"), "", 1);
+            let rendered = Rendered { text: text.to_owned(), ..Rendered::default() };
+            assert!(section.renew(&without, &rendered).unwrap() == PAGE, "{}", section.name);
+        }
+    }
+
+    #[test]
+    fn every_planned_scenario_exists() {
+        for section in SECTIONS.iter().chain(OFF_PAGE) {
+            let is_planned = matches!(section.source, Scenarios(_) | ReportOnly);
+            assert_eq!(plan::scenarios(section.name).unwrap().is_empty(), !is_planned);
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The layouts of the page's tables. A value that was not measured is an error.
+
+use anyhow::{Context, ensure};
+
+use crate::data::grid::Grid;
+use crate::data::results::number;
+use crate::reports::groups::Group;
+use crate::testbed::engine::{STRFRY, ZEOLITE};
+
+pub(super) const NOSFRY: &str = "nosfry";
+
+/// The relays of the page. nosfry may be absent.
+pub(super) const RELAYS: [&str; 3] = [ZEOLITE, STRFRY, NOSFRY];
+
+pub(super) const RATE: Measure = Measure::new("events/s", "figures.events_per_s");
+pub(super) const SECONDS: Measure = Measure::new("seconds", "figures.seconds");
+pub(super) const MEMORY: Measure = Measure::millions("memory, MB", "usage.anonymous_peak_bytes");
+
+/// A value of a row, in the unit that the page shows.
+#[derive(Clone, Copy)]
+pub(super) struct Measure {
+    pub(super) head: &'static str,
+    pub(super) path: &'static str,
+    pub(super) scale: f64,
+    pub(super) format: fn(f64) -> String,
+    /// The cell of a row that lacks the value, if that is allowed.
+    pub(super) absent: Option<&'static str>,
+}
+
+impl Measure {
+    pub(super) const fn new(head: &'static str, path: &'static str) -> Self {
+        Self { head, path, scale: 1.0, format: rounded, absent: None }
+    }
+
+    /// Shows microseconds as milliseconds, or bytes as kilobytes.
+    pub(super) const fn thousands(head: &'static str, path: &'static str) -> Self {
+        Self { scale: 1e-3, ..Self::new(head, path) }
+    }
+
+    pub(super) const fn millions(head: &'static str, path: &'static str) -> Self {
+        Self { scale: 1e-6, ..Self::new(head, path) }
+    }
+
+    pub(super) const fn exact(head: &'static str, path: &'static str) -> Self {
+        Self { format: |value| number(value, 0), ..Self::new(head, path) }
+    }
+
+    /// Higher is better for a rate, and lower for everything else.
+    pub(super) fn is_rate(&self) -> bool {
+        self.path.ends_with("_per_s")
+    }
+}
+
+/// The rows of one scenario.
+#[derive(Clone)]
+pub(super) struct Rows<'a> {
+    pub(super) scenario: &'a str,
+    pub(super) groups: Vec<&'a Group<'a>>,
+    /// The cases that a table shows.
+    pub(super) cases: Vec<&'a str>,
+    /// The relays that took part, zeolite first.
+    pub(super) relays: Vec<&'static str>,
+}
+
+impl<'a> Rows<'a> {
+    pub(super) fn of(run: &'a [Group<'a>], scenario: &'a str) -> Self {
+        let groups: Vec<_> = run.iter().filter(|group| group.scenario == scenario).collect();
+        let ours = groups.iter().filter(|group| group.engine == ZEOLITE);
+        let cases = ours.map(|group| group.case).collect();
+        let mut relays = RELAYS.to_vec();
+        relays.retain(|relay| groups.iter().any(|group| group.engine == *relay));
+        Self { scenario, groups, cases, relays }
+    }
+
+    pub(super) fn only(&self, cases: &[&'a str]) -> Self {
+        Self { cases: cases.to_vec(), ..self.clone() }
+    }
+
+    /// The cases that have a measure.
+    pub(super) fn with(&self, measure: Measure) -> Self {
+        let mut rows = self.clone();
+        rows.cases.retain(|case| self.value(case, ZEOLITE, measure).is_ok());
+        rows
+    }
+
+    /// The median of the rounds.
+    pub(super) fn value(&self, case: &str, relay: &str, measure: Measure) -> anyhow::Result<f64> {
+        let group = self.groups.iter().find(|one| one.case == case && one.engine == relay);
+        let value = group.and_then(|group| Some(group.median(measure.path)? * measure.scale));
+        value.with_context(|| format!("{relay} {} {case} has no {}", self.scenario, measure.path))
+    }
+
+    /// The geometric mean over the cases.
+    pub(super) fn mean(&self, relay: &str, measure: Measure) -> anyhow::Result<f64> {
+        ensure!(!self.cases.is_empty(), "no row of {} has {}", self.scenario, measure.path);
+        let values = self.cases.iter().map(|case| self.value(case, relay, measure));
+        Ok(values.product::<anyhow::Result<f64>>()?.powf(1.0 / self.cases.len() as f64))
+    }
+
+    /// Compares zeolite's mean with the better peer's. Above 1, zeolite is ahead.
+    pub(super) fn ratio(&self, measure: Measure) -> anyhow::Result<f64> {
+        let ours = self.mean(ZEOLITE, measure)?;
+        let mut ratios = Vec::new();
+        for peer in &self.relays[1..] {
+            let theirs = self.mean(peer, measure)?;
+            ratios.push(if measure.is_rate() { ours / theirs } else { theirs / ours });
+        }
+        ratios.into_iter().reduce(f64::min).context("no peer was measured")
+    }
+
+    /// A cell for each relay's mean, and one for the ratio.
+    pub(super) fn cells(&self, measure: Measure) -> anyhow::Result<Vec<String>> {
+        let means = self.relays.iter().map(|relay| self.mean(relay, measure));
+        means.chain([self.ratio(measure)]).map(|value| value.map(rounded)).collect()
+    }
+
+    /// A line for each case. Each measure has a column for each relay, and one for the ratio.
+    pub(super) fn compare(&self, measures: &[Measure]) -> anyhow::Result<Grid> {
+        let mut grid = self.compare_with_mean(measures)?;
+        grid.lines.pop();
+        Ok(grid)
+    }
+
+    /// The same, with a last line of geometric means.
+    pub(super) fn compare_with_mean(&self, measures: &[Measure]) -> anyhow::Result<Grid> {
+        let mut grid = Grid::new(["case"], 1);
+        for measure in measures {
+            grid.lines[0].push(format!("{}: {ZEOLITE}", measure.head));
+            let peers = self.relays.iter().copied().skip(1);
+            grid.lines[0].extend(peers.chain(["ratio"]).map(str::to_owned));
+        }
+        let cases = self.cases.iter().map(|case| (format!("`{case}`"), self.only(&[case])));
+        for (name, rows) in cases.chain([("geometric mean".to_owned(), self.clone())]) {
+            let mut cells = vec![name];
+            for measure in measures {
+                cells.extend(rows.cells(*measure)?);
+            }
+            grid.push(cells);
+        }
+        Ok(grid)
+    }
+
+    /// A line for each case and relay, which `names` labels, and a column for each measure.
+    pub(super) fn list<const N: usize>(
+        &self,
+        heads: [&str; N],
+        names: impl Fn(&str, &str) -> [String; N],
+        measures: &[Measure],
+    ) -> anyhow::Result<Grid> {
+        ensure!(!self.cases.is_empty(), "a run of {} is missing", self.scenario);
+        let mut grid = Grid::new(heads.into_iter().chain(measures.iter().map(|one| one.head)), N);
+        for case in &self.cases {
+            for relay in &self.relays {
+                let mut cells = names(case, relay).to_vec();
+                for measure in measures {
+                    cells.push(match (self.value(case, relay, *measure), measure.absent) {
+                        (Err(_), Some(absent)) => absent.to_owned(),
+                        (value, _) => (measure.format)(value?),
+                    });
+                }
+                grid.push(cells);
+            }
+        }
+        Ok(grid)
+    }
+
+    /// One case, with a line for each relay.
+    pub(super) fn by_relay(&self, case: &str, measures: &[Measure]) -> anyhow::Result<Grid> {
+        self.only(&[case]).list(["relay"], |_, relay| [relay.to_owned()], measures)
+    }
+}
+
+/// Three digits: two runs differ in the second.
+pub(super) fn rounded(value: f64) -> String {
+    if value == 0.0 || !value.is_finite() {
+        return if value == 0.0 { "0" } else { "-" }.to_owned();
+    }
+    let unit = 10_f64.powi(value.abs().log10().floor() as i32 - 2);
+    let value = (value / unit).round() * unit;
+    let decimals = match value {
+        ..9.995 => 2,
+        ..99.95 => 1,
+        _ => 0,
+    };
+    number(value, decimals)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_keep_three_digits_and_two_decimals_at_most() {
+        let check = |value, expected| assert_eq!(rounded(value), expected, "{value}");
+        check(46_251.0, "46,300");
+        check(999.6, "1,000");
+        check(51.26, "51.3");
+        check(9.999, "10.0");
+        check(0.254, "0.25");
+        check(0.0, "0");
+        check(f64::INFINITY, "-");
+    }
+}

@@ -1,0 +1,104 @@
+//! Combines the rounds of a run.
+
+use std::collections::BTreeSet;
+
+use crate::data::results::{CorpusId, Record, Spread, number};
+use crate::data::scenario::Column;
+
+/// Characters of an error in a table. The row in `rows.jsonl` has all of it.
+const ERROR_CHARS_MAX: usize = 160;
+
+/// The rows of one case and one engine, from all rounds.
+#[derive(Debug)]
+pub struct Group<'a> {
+    pub scenario: &'a str,
+    pub case: &'a str,
+    pub engine: &'a str,
+    pub rows: Vec<&'a Record>,
+}
+
+/// All groups, by case, in the order in which they were measured first.
+pub fn groups(rows: &[Record]) -> Vec<Group<'_>> {
+    let cases = rows.iter().map(|row| (row.report.scenario.as_str(), row.report.case.as_str()));
+    let mut groups = Vec::new();
+    for (scenario, case) in distinct(cases) {
+        let own =
+            rows.iter().filter(|row| row.report.scenario == scenario && row.report.case == case);
+        for engine in distinct(own.clone().map(|row| row.engine.name.as_str())) {
+            let rows = own.clone().filter(|row| row.engine.name == engine).collect();
+            groups.push(Group { scenario, case, engine, rows });
+        }
+    }
+    groups
+}
+
+impl<'a> Group<'a> {
+    pub fn passed(&self) -> impl Iterator<Item = &'a Record> {
+        self.rows.iter().copied().filter(|row| row.passed())
+    }
+
+    /// A value over the rounds that passed.
+    pub fn spread(&self, path: &str) -> Option<Spread> {
+        Spread::of(self.passed().filter_map(|row| row.value(path)?.as_f64()))
+    }
+
+    pub(crate) fn median(&self, path: &str) -> Option<f64> {
+        self.spread(path).map(|spread| spread.median)
+    }
+
+    pub(crate) fn rounds(&self) -> u32 {
+        self.rows.iter().map(|row| row.round + 1).max().unwrap_or(0)
+    }
+
+    /// A value that is no number, such as the name of a thread, from the first round that passed.
+    fn text(&self, path: &str) -> Option<String> {
+        self.passed().find_map(|row| Some(row.value(path)?.as_str()?.to_owned()))
+    }
+
+    pub(crate) fn failure(&self) -> Option<String> {
+        let failures: Vec<String> = self.rows.iter().filter_map(|row| row.failure()).collect();
+        // A cell of a table is one line and has no bars.
+        let reason = failures.first()?.lines().next().unwrap_or_default().replace('|', "/");
+        let reason: String = reason.chars().take(ERROR_CHARS_MAX).collect();
+        Some(match (failures.len(), self.rows.len()) {
+            (_, 1) => reason,
+            (failed, all) => format!("{failed} of {all} rounds: {reason}"),
+        })
+    }
+
+    /// Whether the load generator found that the relay lacks the feature that the case measures.
+    pub(crate) fn is_unsupported(&self) -> bool {
+        self.rows.iter().all(|row| row.report.params.contains_key("unsupported"))
+    }
+
+    /// The cells of a table: an error takes the place of all values.
+    pub(crate) fn cells(&self, columns: &[&Column], with_ranges: bool) -> Vec<String> {
+        let mut cells = vec![self.case.to_owned(), self.engine.to_owned()];
+        if self.passed().next().is_none() {
+            cells.push(format!("error: {}", self.failure().unwrap_or_default()));
+            return cells;
+        }
+        if self.is_unsupported() {
+            cells.push("unsupported".to_owned());
+            return cells;
+        }
+        cells.extend(columns.iter().map(|column| match self.spread(&column.value) {
+            Some(spread) if with_ranges && !column.is_parameter() => {
+                spread.text(column.scale, column.digits)
+            }
+            Some(spread) => number(spread.median * column.scale, column.digits),
+            None => self.text(&column.value).unwrap_or_else(|| "-".to_owned()),
+        }));
+        cells
+    }
+}
+
+/// Drops repeats, and keeps the order.
+pub(crate) fn distinct<T: Copy + Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut seen = BTreeSet::new();
+    items.filter(|item| seen.insert(*item)).collect()
+}
+
+pub(crate) fn corpus_of<'a>(groups: &[&Group<'a>]) -> Option<&'a CorpusId> {
+    groups.iter().flat_map(|group| &group.rows).find_map(|row| row.corpus.as_ref())
+}

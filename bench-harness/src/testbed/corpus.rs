@@ -1,0 +1,131 @@
+//! Files of events: the corpora that fill stores, and the exports that show what a store holds.
+
+use std::collections::HashSet;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, BufWriter, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use anyhow::Context;
+use serde::Deserialize;
+use serde_json::json;
+use zeolite_loadgen::corpus::{EffectiveBuilder, Fate, Manifest, Stored};
+
+use super::engine::STRFRY;
+use super::engine::strfry::is_before_1_1;
+use super::instance::Instance;
+use crate::data::results::CorpusId;
+
+/// The events of a store, by the first 128 bits of their ids.
+pub type Ids = HashSet<u128>;
+
+/// The events of a corpus that a store holds, in per cent of its length.
+pub type Part = Range<u64>;
+pub const WHOLE: Part = 0..100;
+
+#[derive(Clone, Debug)]
+pub struct Corpus {
+    pub path: PathBuf,
+    pub id: CorpusId,
+    /// Whether stores are filled by publishing it.
+    pub over_sockets: bool,
+}
+
+/// What the harness reads of an event.
+#[derive(Deserialize)]
+struct Event<'a> {
+    id: &'a str,
+    kind: u16,
+}
+
+impl Corpus {
+    pub(crate) fn open(path: PathBuf) -> anyhow::Result<Self> {
+        let manifest = Manifest::beside(&path)?;
+        let id = CorpusId {
+            shape: manifest.generator,
+            events: manifest.events,
+            effective: manifest.effective.events,
+            fingerprint: manifest.fingerprint,
+        };
+        Ok(Self { path, id, over_sockets: false })
+    }
+
+    fn lines(&self, part: &Part) -> anyhow::Result<Range<usize>> {
+        let at = |percent: u64| usize::try_from(self.id.events * percent / 100);
+        Ok(at(part.start)?..at(part.end)?)
+    }
+
+    /// Leaves out ephemeral and expired events: some relays import them, and remove them while they are
+    /// measured.
+    pub(crate) fn write_part(&self, part: &Part, to: &Path) -> anyhow::Result<()> {
+        let part = self.lines(part)?;
+        let lines = BufReader::with_capacity(1 << 20, File::open(&self.path)?).lines();
+        let mut output = BufWriter::with_capacity(1 << 20, File::create(to)?);
+        for line in lines.take(part.end).skip(part.start) {
+            let line = line?;
+            let kind = serde_json::from_str::<Event<'_>>(&line)?.kind;
+            // All that have not expired do so after the year 2100.
+            let expires = line.split_once(r#""expiration",""#).map(|(_, time)| time);
+            if !(20_000..30_000).contains(&kind) && expires.is_none_or(|time| time.starts_with('4'))
+            {
+                writeln!(output, "{line}")?;
+            }
+        }
+        Ok(output.flush()?)
+    }
+}
+
+/// The ids of a store's events, by the engine's export. No relay may run on it.
+pub fn export_ids(instance: &Instance<'_>) -> anyhow::Result<Ids> {
+    let file = instance.dir().join("export.ndjson");
+    instance.export(&file)?.complete()?;
+    let ids = read_ids(&file)?;
+    fs::remove_file(&file)?;
+    Ok(ids)
+}
+
+pub fn read_ids(file: &Path) -> anyhow::Result<Ids> {
+    let id = |line: std::io::Result<String>| -> anyhow::Result<u128> {
+        let line = line?;
+        let event: Event<'_> = serde_json::from_str(&line)?;
+        Ok(u128::from_str_radix(event.id.get(..32).context("a short id")?, 16)?)
+    };
+    let lines = BufReader::with_capacity(1 << 20, File::open(file)?).lines();
+    lines.map(id).collect::<anyhow::Result<Ids>>().context("the export is not one event a line")
+}
+
+/// A command-line argument holds 128 KiB.
+const IDS_PER_DELETE: usize = 1_000;
+
+/// Before 1.1, strfry ignores deletions by event address (NIP-09). This removes their targets from
+/// a populated store, so that its responses can be checked like any other relay's.
+pub(crate) fn apply_deletions(
+    store: &Instance<'_>,
+    corpus: &Corpus,
+    part: &Part,
+) -> anyhow::Result<()> {
+    if store.installed.engine.program != STRFRY || !is_before_1_1(&store.installed.program)? {
+        return Ok(());
+    }
+    let mut effective = EffectiveBuilder::default();
+    let mut ids = Vec::new();
+    let lines = corpus.lines(part)?;
+    for event in Stored::open(&corpus.path)?.take(lines.end).skip(lines.start) {
+        let event = event?;
+        // An expired version would replace one that the store must keep.
+        if event.view().expiration().is_none() {
+            effective.add(event.view());
+            ids.extend(event.view().address().map(|_| event.id()));
+        }
+    }
+    let fates = effective.finish().fates;
+    ids.retain(|id| fates[id] == Fate::Gone);
+    for ids in ids.chunks(IDS_PER_DELETE) {
+        let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
+        let filter = format!("--filter={}", json!({"ids": ids}));
+        let command = ["{bin}", "--config={config}", "delete", &filter].map(str::to_owned);
+        store.spawn("deletion", &command, &[], Stdio::null(), Stdio::null())?.complete()?;
+    }
+    Ok(())
+}
