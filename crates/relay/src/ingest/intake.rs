@@ -1,7 +1,8 @@
 //! Backpressure: publishers submit their events here, and wait while too many are in flight.
 //!
-//! While preloading is on, a client that mostly sends duplicates is limited to about 64 unanswered
-//! events, since larger bursts would delay other publishers.
+//! While preloading is on, a client that mostly sends duplicates is limited to about 64 events that
+//! await their lookup, since larger bursts would delay other publishers. Events leave that window
+//! before their commit, so it doesn't limit how many of them share an fsync.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
@@ -89,7 +90,8 @@ impl Ingest {
         };
         let is_hidden = !conn.login.viewer().may_read(event.view());
         let conn = Arc::clone(conn);
-        let source = Source::Client { conn, cost_bytes: share_bytes, is_hidden, _permit: permit };
+        let lookup_bytes = share_bytes - cost_bytes;
+        let source = Source::Client { conn, cost_bytes, lookup_bytes, is_hidden, _permit: permit };
         self.with_removals(Submission::new(source, event, Some(received), Some(stamp)))
     }
 
@@ -97,8 +99,7 @@ impl Ingest {
         (event.record().len() * self.byte_cost).clamp(self.cost_bytes_min, INGEST_BYTES_MAX)
     }
 
-    /// The minimum that an event counts toward its connection's share. Duplicates gain little from
-    /// large batches, and on a cold store a burst of them would delay other publishers.
+    /// The minimum that an event counts toward its connection's share until it has been looked up.
     fn share_bytes_min(&self, conn: &Conn) -> usize {
         let is_rebroadcast = conn.duplicates.expects_duplicates() && self.preloader.cache.is_cold();
         if is_rebroadcast {
@@ -246,6 +247,10 @@ mod tests {
                 }
             }
             assert_eq!(accepted.len(), expected, "{memory_bytes:?}, {sends_duplicates}");
+
+            accepted.iter().for_each(|event| event.origin.on_looked_up(sends_duplicates));
+            assert!(conn.outbox.reader_room().now_or_never().is_some(), "it awaits a commit");
+            assert_eq!(conn.outbox.ingest_bytes(), expected * ingest.cost_bytes_min);
         }
     }
 }

@@ -38,6 +38,8 @@ pub(super) enum Source {
         conn: Arc<Conn>,
         /// The size by which the event counts among the connection's unanswered events.
         cost_bytes: usize,
+        /// What it counts in addition, until a verifier has looked it up.
+        lookup_bytes: usize,
         /// The client may not read this event, so it must not learn that the event was here before.
         is_hidden: bool,
         /// Returned when the event is answered.
@@ -61,7 +63,13 @@ impl Source {
     #[cfg(test)]
     pub(super) fn for_tests(conn: &Arc<Conn>) -> Self {
         let permit = Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap();
-        Self::Client { conn: Arc::clone(conn), cost_bytes: 0, is_hidden: false, _permit: permit }
+        Self::Client {
+            conn: Arc::clone(conn),
+            cost_bytes: 0,
+            lookup_bytes: 0,
+            is_hidden: false,
+            _permit: permit,
+        }
     }
 }
 
@@ -344,9 +352,13 @@ impl Origin {
         !matches!(&self.source, Source::Client { is_hidden: true, .. })
     }
 
-    pub(super) fn count_duplicate(&self, is_duplicate: bool) {
-        if let Source::Client { conn, .. } = &self.source {
+    /// Called once for each event, when a verifier has looked it up in the store.
+    pub(super) fn on_looked_up(&self, is_duplicate: bool) {
+        if let Source::Client { conn, lookup_bytes, .. } = &self.source {
             conn.duplicates.add(is_duplicate);
+            if *lookup_bytes > 0 {
+                conn.outbox.ingest_ended(*lookup_bytes, &[]);
+            }
         }
     }
 

@@ -72,7 +72,7 @@ impl Verifiers {
         {
             let found = found.unwrap_or(Found::Nothing);
             origin.in_flight = Some(Arc::clone(&slice.in_flight));
-            origin.count_duplicate(found != Found::Nothing);
+            origin.on_looked_up(found != Found::Nothing);
             if found == Found::Duplicate {
                 events.push((origin, Checked::Known { deletions }));
                 continue;
