@@ -182,7 +182,7 @@ pub(crate) const INGEST_BYTES_MAX: usize = 64 << 20;
 /// One connection may use this fraction of it.
 pub(crate) const INGEST_SHARE_OF_CONNECTION: usize = 4;
 
-/// Unanswered events of a client that mostly sends duplicates, while the store is not cached.
+/// Pending lookups of a client that mostly sends duplicates, while the store is not cached.
 pub(crate) const COLD_DUPLICATES_IN_FLIGHT: usize = 64;
 
 /// The cost of an event without tags that filters can find.
@@ -383,6 +383,9 @@ pub(crate) const SENDER_GROUP_CONNS: usize = 32;
 
 /// A further sender is woken if more connections than this wait for each that is awake.
 pub(crate) const SENDER_JOIN_CONNS: usize = 256;
+
+/// The same for the last sender, which leaves no core idle: about 10 ms of writes.
+pub(crate) const LAST_SENDER_JOIN_CONNS: usize = 1_024;
 
 /// Events in a batch that the fan-out may write to sockets: of more, one write could take several.
 pub(crate) const AT_ONCE_EVENTS_MAX: usize = 8;
@@ -590,8 +593,8 @@ pub(crate) const CLOCK_SETTLED: Duration = Duration::from_secs(60 * 60);
 /// If the newest stored event is not older than this at the start, the clock is believed at once.
 pub(crate) const STORE_GAP_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The time slice that threads of low priority ask for. It must be longer than that of other threads, which
-/// is 3 ms at most.
+/// The time slice that preemptible threads ask for. It must be longer than the default, which is 3 ms at
+/// most.
 #[cfg(target_os = "linux")]
 pub(crate) const BACKGROUND_TIME_SLICE: Duration = Duration::from_millis(10);
 

@@ -55,9 +55,9 @@ use crate::limits::{REOPEN_ATTEMPTS, REOPEN_PAUSE};
 use crate::metrics::problems::Condition;
 use crate::mirrors::MirrorSet;
 use crate::server::suspend::SuspendedConn;
-use crate::server::timers::return_memory;
 use crate::server::{Core, Inherited, OpenStore, supervisor};
 use crate::system::log::Log;
+use crate::system::memory::{return_memory, tune_allocator};
 use crate::system::{permissions, systemd};
 
 /// Reads the configuration again.
@@ -66,8 +66,8 @@ pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
 /// Runs a relay until SIGTERM or SIGINT, then stops it in order. A second signal ends the process
 /// at once.
 ///
-/// It takes over the process: its signals and its `tracing` subscriber. To run a relay beside other
-/// work, use [`start`](crate::start).
+/// It takes over the process: its signals, its `tracing` subscriber and the allocator's settings. To
+/// run a relay beside other work, use [`start`](crate::start).
 ///
 /// # Errors
 ///
@@ -93,6 +93,7 @@ pub fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<()> {
 }
 
 fn serve_on_this_thread(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<()> {
+    tune_allocator(crate::config::usable_memory::bytes());
     let mut predecessor = Predecessor::find()?;
     let service = Service::start(resolved, load, predecessor.as_mut(), None);
     if let (Err(error), Some(predecessor)) = (&service, &mut predecessor) {

@@ -5,6 +5,7 @@ pub mod crash;
 pub(crate) mod descriptors;
 pub mod escape;
 pub mod log;
+pub(crate) mod memory;
 pub mod permissions;
 pub(crate) mod systemd;
 
@@ -26,6 +27,11 @@ pub fn lower_thread_priority() {
 /// Lowers the priority of this thread and of those that it starts, and lets other threads interrupt them.
 pub(crate) fn run_thread_in_background() {
     lower_thread_priority();
+    make_thread_preemptible();
+}
+
+/// Lets a thread that wakes up interrupt this one, which keeps its share of the CPU.
+pub(crate) fn make_thread_preemptible() {
     #[cfg(target_os = "linux")]
     if let Ok(nice) = rustix::process::getpriority_process(None) {
         ask_for_long_time_slice(nice);

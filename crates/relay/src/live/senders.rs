@@ -3,6 +3,9 @@
 //! Most of the cost of a delivery is the system call. The fan-out leaves the frames in the outboxes, and
 //! passes the connections on in groups, instead of waking the task of each.
 //!
+//! There is one sender per core, and more of them wake up as the queue grows. The last one competes with
+//! the fan-out and with any reverse proxy for its core, which pays off only for a large broadcast.
+//!
 //! *Invariant:* a connection waits for one turn at most, which bounds the queue. Frames that it gets
 //! meanwhile share the write.
 
@@ -12,11 +15,11 @@ use std::sync::Arc;
 use parking_lot::{Condvar, Mutex};
 
 use crate::conn::Conn;
-use crate::limits::{SENDER_GROUP_CONNS, SENDER_JOIN_CONNS};
+use crate::limits::{LAST_SENDER_JOIN_CONNS, SENDER_GROUP_CONNS, SENDER_JOIN_CONNS};
 
 /// Connections with deferred frames, in the order of their turns.
-#[derive(Default)]
 pub(crate) struct SendQueue {
+    senders: usize,
     state: Mutex<State>,
     filled: Condvar,
 }
@@ -30,13 +33,23 @@ struct State {
 }
 
 impl SendQueue {
+    pub(crate) fn new(senders: usize) -> Self {
+        Self { senders, state: Mutex::default(), filled: Condvar::new() }
+    }
+
+    /// Whether the queue is long enough to wake another sender.
+    fn needs_sender(&self, waiting: usize, awake: usize) -> bool {
+        let is_last = awake + 1 == self.senders;
+        waiting > awake * if is_last { LAST_SENDER_JOIN_CONNS } else { SENDER_JOIN_CONNS }
+    }
+
     /// Takes all of `conns`, unless the queue is closed.
     pub(super) fn append(&self, conns: &mut VecDeque<Arc<Conn>>) {
         let mut state = self.state.lock();
         if !state.is_closed {
             state.conns.append(conns);
         }
-        while state.conns.len() > state.awake * SENDER_JOIN_CONNS && self.filled.notify_one() {
+        while self.needs_sender(state.conns.len(), state.awake) && self.filled.notify_one() {
             state.awake += 1;
         }
     }
@@ -66,6 +79,22 @@ impl SendQueue {
                 // The waker counts it as awake again: parking_lot has no spurious wake-ups.
                 self.filled.wait(&mut state);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_large_broadcast_takes_every_core() {
+        for (cores, waiting, expected) in
+            [(2, 1, 1), (2, 1_000, 1), (2, 5_000, 2), (4, 300, 2), (4, 1_000, 3), (4, 15_000, 4)]
+        {
+            let queue = SendQueue::new(cores);
+            let woken = (0..cores).take_while(|awake| queue.needs_sender(waiting, *awake)).count();
+            assert_eq!(woken, expected, "{waiting} connections on {cores} cores");
         }
     }
 }

@@ -14,7 +14,7 @@
 //!        |                      |  ^                                        |
 //!        +------ QueryScheduler ---> query x cores                          |
 //!                               |       |                                   |
-//!                    sender x (cores-1) |                                   |
+//!                        sender x cores |                                   |
 //!               live events ----+       +---- stored events                 +---- OK
 //!                               |       |                                   |
 //!                               +-------+---------> Outbox <----------------+
@@ -33,7 +33,7 @@
 //! | admitter | 1 | verified events |
 //! | committer | 1 | admitted events, and the disk |
 //! | fan-out | 1 | admitted events, and subscriptions that start or end |
-//! | sender | one fewer than the number of cores | connections that have live events to write. One more sender becomes active for every 256 waiting connections |
+//! | sender | one per core | connections that have live events to write |
 //! | query workers | one per core | queries, counts, replays and reconciliations, one slice at a time |
 //! | members | 1, with `policy.follows_of` | its next check of the contact lists |
 //! | indexer | 1 if search is enabled, or up to 4 for a backlog; tantivy starts 3 more | its next commit |
@@ -271,14 +271,15 @@ impl Stages<'_> {
         if self.cores == 1 || !self.role.is_relay() {
             return Ok(None);
         }
-        let queue = Arc::<SendQueue>::default();
+        let queue = Arc::new(SendQueue::new(self.cores));
         let closing = Arc::clone(&queue);
         self.supervisor.on_stop(move || closing.close());
-        // One core is left for the fan-out.
-        for at in 0..self.cores - 1 {
+        for at in 0..self.cores {
             let queue = Arc::clone(&queue);
             let metrics = Arc::clone(&self.app.metrics);
             self.supervisor.start(format!("sender-{at}"), move || {
+                // The publisher's `OK` must not wait for the broadcast.
+                crate::system::make_thread_preemptible();
                 queue.run(|bytes| metrics.sent_bytes.increment(bytes as u64));
             })?;
         }

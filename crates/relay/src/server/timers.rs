@@ -16,6 +16,7 @@ use crate::limits::{
 use crate::live::fanout::FanoutIn;
 use crate::metrics::problems::Condition;
 use crate::query::JobOwner;
+use crate::system::memory::return_memory;
 
 /// Tells the threads the time, and does the chores that have no thread.
 pub(super) fn every_second(threads: &Threads) -> impl Future<Output = ()> + Send + 'static {
@@ -114,15 +115,5 @@ pub(crate) async fn watch_members(app: Arc<AppState>) {
             app.scheduler.cancel(conn, JobOwner::Subscription(subscription.key));
             app.tell_fanout(FanoutIn::Detach(conn, subscription.key)).await;
         }
-    }
-}
-
-/// Returns free memory to the system. glibc's allocator keeps what clients left behind.
-pub(crate) fn return_memory() {
-    #[cfg(target_env = "gnu")]
-    #[allow(unsafe_code, reason = "the standard library cannot ask the allocator for this")]
-    // SAFETY: a call without conditions; glibc locks its own structures.
-    unsafe {
-        libc::malloc_trim(0);
     }
 }

@@ -45,7 +45,7 @@ impl Audience {
     /// As with several cores. No sender runs before [`send_all`].
     async fn with_senders(delay_max: Duration) -> (Self, Arc<SendQueue>) {
         let mut audience = Self::new(delay_max).await;
-        let senders = Arc::<SendQueue>::default();
+        let senders = Arc::new(SendQueue::new(2));
         audience.fixture.fanout.bounds.at_once_max = 4;
         audience.fixture.fanout.coalescer.senders = Some(Arc::clone(&senders));
         (audience, senders)
