@@ -3,11 +3,14 @@
 use zeolite_testkit::scaled;
 
 /// The seeds that have ever failed.
-const REGRESSIONS: [u64; 9] = [
+const REGRESSIONS: [u64; 12] = [
+    39_555_266,
     567_281_215,
+    1_181_447_536,
     1_776_947_667,
     1_974_966_531,
     2_140_472_891,
+    2_216_703_539,
     2_338_456_931,
     2_471_626_938,
     3_633_725_777,

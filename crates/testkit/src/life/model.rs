@@ -56,6 +56,8 @@ pub(super) struct Model {
     pub(super) limits: Vec<Limits>,
     pub(super) bans: Bans,
     pub(super) bans_of_round: Bans,
+    /// When the ban of each key was last lifted.
+    pub(super) unbanned_at: BTreeMap<usize, u64>,
     /// Events that the operator has deleted on a node. The cluster may keep them out.
     pub(super) deleted_in_cluster: HashSet<Number>,
     /// Whether the disk has been full in this round.

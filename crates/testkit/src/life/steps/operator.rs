@@ -32,7 +32,20 @@ impl Life {
         self.insist(role, &format!("import events.ndjson {flags}"));
         for &number in numbers {
             self.note_arrival(role, number, Receipt::Imported);
+            if role == Role::Main && self.is_removed_at_startup(number) {
+                self.model(role).deleted_in_cluster.insert(number);
+            }
         }
+    }
+
+    /// By `docs/cluster-nats.md`, an import on a stopped node cannot add events that a ban has covered.
+    fn is_removed_at_startup(&self, number: Number) -> bool {
+        let node = self.relay(Role::Main);
+        let event = &self.authors.events[number];
+        let unbanned_at = event.author.and_then(|key| node.model.unbanned_at.get(&key));
+        self.setup.has_second_node
+            && node.process.is_none()
+            && unbanned_at.is_some_and(|&time| event.created_at <= time)
     }
 
     pub(in crate::life) fn write_events(&self, numbers: &[Number]) {
@@ -100,6 +113,8 @@ impl Life {
         } else if self.relay(Role::Main).model.bans.keys.contains(&key) {
             self.administer(&format!("unbanpubkey {pubkey}"));
             self.change_bans(|bans| bans.keys.remove(&key));
+            let now = self.machine.now();
+            self.model(Role::Main).unbanned_at.insert(key, now);
         } else {
             self.administer(&format!("banpubkey {pubkey}"));
             self.change_bans(|bans| bans.keys.insert(key));
