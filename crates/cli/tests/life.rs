@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// The seeds that have ever failed.
-const REGRESSIONS: [u64; 12] = [
+const REGRESSIONS: [u64; 13] = [
     39_555_266,
     567_281_215,
     1_181_447_536,
@@ -16,6 +16,7 @@ const REGRESSIONS: [u64; 12] = [
     3_633_725_777,
     3_892_627_082,
     3_957_771_798,
+    4_823_235_003,
 ];
 
 fn seeds() -> impl Iterator<Item = u64> {

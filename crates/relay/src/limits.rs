@@ -384,7 +384,7 @@ pub(crate) const SENDER_GROUP_CONNS: usize = 32;
 /// A further sender is woken if more connections than this wait for each that is awake.
 pub(crate) const SENDER_JOIN_CONNS: usize = 256;
 
-/// The same for the last sender, which leaves no core idle: about 10 ms of writes.
+/// The last sender leaves no core idle, so it needs a longer queue per awake sender: 10 ms of writes.
 pub(crate) const LAST_SENDER_JOIN_CONNS: usize = 1_024;
 
 /// Events in a batch that the fan-out may write to sockets: of more, one write could take several.

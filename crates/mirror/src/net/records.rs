@@ -123,13 +123,14 @@ impl StoreMark {
         Ok(Self { id: digest(store.id()), seq, anchors })
     }
 
-    /// Whether the store has gone through this state.
-    fn is_past_of(&self, store: &Store) -> Result<bool, ReadError> {
+    /// Whether the store has gone through this state. Eviction may have removed every anchor: a sync
+    /// that runs newest first stores the oldest events last.
+    fn is_past_of(&self, store: &Store, evicts: bool) -> Result<bool, ReadError> {
         let snapshot = store.snapshot()?;
         if self.id != digest(store.id()) || snapshot.committed_seq()?.0 < self.seq {
             return Ok(false);
         }
-        let mut is_confirmed = self.anchors.is_empty();
+        let mut is_confirmed = evicts || self.anchors.is_empty();
         for (seq, id) in &self.anchors {
             match snapshot.get(Seq(*seq))? {
                 Some(event) if event.id().to_string() != *id => return Ok(false),
@@ -223,5 +224,27 @@ impl RecordsCopy {
             replace_file(&to.join(path.file_name().unwrap_or_default()), content)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::{EventParser, Timestamp, Verified};
+    use zeolite_store::{Options, open};
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    #[test]
+    fn record_outlives_the_eviction_of_its_anchors() {
+        let dir = tempfile::tempdir().unwrap();
+        let (store, mut admitter, mut committer) = open(dir.path(), Options::default()).unwrap();
+        let event = EventParser::new().parse(&Factory::unsigned(1).draft(0).json()).unwrap();
+        let admitted = admitter.admit(vec![Verified::trusted(event)], Timestamp(0)).unwrap();
+        committer.commit(vec![admitted.pending]).unwrap();
+        let mark = StoreMark::of(&store).unwrap();
+        committer.commit(vec![admitter.remove(&mut vec![Seq(mark.seq)]).unwrap().pending]).unwrap();
+        assert!(mark.is_past_of(&store, true).unwrap());
+        assert!(!mark.is_past_of(&store, false).unwrap());
     }
 }

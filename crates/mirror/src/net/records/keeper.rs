@@ -208,7 +208,9 @@ fn prepare(records: &Records, path: &Path, name: &str) -> Result<(Option<Saved>,
     };
     let why = match serde_json::from_slice::<Saved>(&json) {
         Ok(saved) if saved.version != VERSION => "it is of another version",
-        Ok(saved) if saved.store.is_past_of(&records.store)? => return Ok((Some(saved), removals)),
+        Ok(saved) if saved.store.is_past_of(&records.store, saved.rules.evicts)? => {
+            return Ok((Some(saved), removals));
+        }
         Ok(_) => "the store is older than the record, or another one",
         Err(_) => "it is damaged, or of another version",
     };
