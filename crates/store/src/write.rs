@@ -68,6 +68,7 @@ pub(crate) mod failure;
 pub(crate) mod free_space;
 pub(crate) mod group_commit;
 mod merge;
+mod old_totals;
 mod pace;
 mod purge;
 pub(crate) mod reindex;

@@ -6,7 +6,7 @@
 //! A sum of another state was left behind by a version that did not know it, and is made again.
 
 use heed::{RoTxn, RwTxn};
-use zeolite_proto::{EventRef, Kind, Seq, Timestamp};
+use zeolite_proto::{EventRef, Seq};
 
 use super::Tables;
 use super::meta::{EXEMPT_BYTES, LAST_SEQ, STORED_BYTES};
@@ -16,19 +16,15 @@ use crate::Store;
 use crate::error::ReadError;
 use crate::limits::{
     INDEX_ENTRY_BYTES, INLINE_RECORD_BYTES_MAX, KEYS_PER_PLAIN_EVENT, LOG_NODE_BYTES, PAGE_BYTES,
-    PREFETCHED_EVENTS_MAX, TIMELINE_ENTRY_BYTES_STORED,
+    TIMELINE_ENTRY_BYTES_STORED,
 };
 use crate::options::Exempt;
-use crate::snapshot::Snapshot;
 
 /// A tombstone and its pin: two rows of 74 bytes, in pages that are about 70 % full.
 pub(crate) const DELETION_TARGET_BYTES: u64 = 210;
 
 /// Changes with the formula of [`event_bytes`], so that sums by another formula count as stale.
 const FORMULA: &[u8] = &[2];
-
-/// The first formula had no version byte, and did not count tombstones.
-const FIRST_FORMULA: &[u8] = &[];
 
 /// About how many bytes an event takes in a store: its record, its index keys, its timeline entry and,
 /// for a deletion request, its tombstones. It assumes pages of 4 KiB in every file, so a size limit
@@ -59,7 +55,7 @@ impl StoredBytes {
         Self::charged_to(event, event_bytes(event), exempt)
     }
 
-    fn charged_to(event: EventRef<'_>, bytes: u64, exempt: Option<&Exempt>) -> Self {
+    pub(crate) fn charged_to(event: EventRef<'_>, bytes: u64, exempt: Option<&Exempt>) -> Self {
         let is_exempt = exempt.is_some_and(|exempt| (exempt.contains)(event));
         Self { all: bytes, exempt: if is_exempt { bytes } else { 0 } }
     }
@@ -104,29 +100,6 @@ impl StoredBytes {
         Ok(sums)
     }
 
-    /// Converts sums of the first formula, if `meta` has them, by reading only the deletion requests.
-    /// The snapshot must have no uncommitted changes.
-    pub(crate) fn converted(snapshot: &Snapshot<'_>) -> Result<Option<Self>, ReadError> {
-        let Snapshot { inner, txn, .. } = snapshot;
-        let exempt = inner.options.exempt.as_ref();
-        let Some(mut sums) = Self::kept_by(FIRST_FORMULA, &inner.tables, txn, exempt)? else {
-            return Ok(None);
-        };
-        let requests = inner.keys.kind(Kind::DELETION).into();
-        let (mut seqs, _) = snapshot.newest_seqs(requests, Timestamp(u64::MAX), usize::MAX)?;
-        seqs.sort_unstable();
-        for seqs in seqs.chunks(PREFETCHED_EVENTS_MAX) {
-            snapshot.prefetch_events(seqs.iter().copied());
-            for &seq in seqs {
-                if let Some(stored) = snapshot.with_vanished(seq)? {
-                    let bytes = target_count(stored.event) * DELETION_TARGET_BYTES;
-                    sums.add(Self::charged_to(stored.event, bytes, exempt));
-                }
-            }
-        }
-        Ok(Some(sums))
-    }
-
     /// `None` unless `meta` has both sums for this log and these rules.
     pub(crate) fn kept(
         tables: &Tables,
@@ -136,7 +109,7 @@ impl StoredBytes {
         Self::kept_by(FORMULA, tables, txn, exempt)
     }
 
-    fn kept_by(
+    pub(crate) fn kept_by(
         formula: &[u8],
         tables: &Tables,
         txn: &RoTxn<'_>,
@@ -225,9 +198,7 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
-
-    use zeolite_proto::{EventParser, Verified};
+    use zeolite_proto::{EventParser, Timestamp, Verified};
     use zeolite_testkit::Factory;
 
     use super::*;
@@ -242,49 +213,11 @@ mod tests {
         committer.commit(vec![admitted.pending]).unwrap();
         drop((admitter, committer));
         for rules in [1, 2] {
-            let exempt = Some(Exempt { rules, contains: Arc::new(|_| true) });
+            let exempt = Some(Exempt { rules, contains: std::sync::Arc::new(|_| true) });
             let options = Options { exempt: exempt.clone(), ..Options::default() };
             let (store, ..) = open(dir.path(), options).unwrap();
             let txn = store.0.read_txn().unwrap();
             assert!(StoredBytes::kept(&store.0.tables, &txn, exempt.as_ref()).unwrap().is_some());
         }
-    }
-
-    #[test]
-    fn sums_of_the_first_formula_are_converted_by_reading_only_deletion_requests() {
-        let dir = tempfile::tempdir().unwrap();
-        let kinds_read = Arc::new(Mutex::new(Vec::new()));
-        let log = Arc::clone(&kinds_read);
-        let contains = Arc::new(move |event: EventRef<'_>| {
-            log.lock().unwrap().push(event.kind());
-            event.created_at() == Timestamp(0)
-        });
-        let exempt = Exempt { rules: 1, contains };
-        let options = || Options { exempt: Some(exempt.clone()), ..Options::default() };
-        let sums = |it: &Store| (it.stored_bytes().unwrap(), it.exempt_bytes(&exempt).unwrap());
-
-        let (store, mut admitter, mut committer) = open(dir.path(), options()).unwrap();
-        let mut factory = Factory::unsigned(1);
-        let events = [(1, 0), (5, 0), (5, 7), (5, 1 << 39), (7, 7)].map(|(kind, time)| {
-            let draft = factory.draft(0).kind(kind).at(time).tag(&["e", &"ab".repeat(32)]);
-            Verified::trusted(EventParser::new().parse(&draft.json()).unwrap())
-        });
-        let admitted = admitter.admit(events.into(), Timestamp(0)).unwrap();
-        committer.commit(vec![admitted.pending]).unwrap();
-        let expected = sums(&store);
-        let (meta, mut txn) = (store.0.tables.meta, store.0.env.write_txn().unwrap());
-        for (name, sum, targets) in [(STORED_BYTES, expected.0, 3), (EXEMPT_BYTES, expected.1, 1)] {
-            let mut row = meta.get(&txn, name.as_bytes()).unwrap().unwrap().to_vec();
-            row[..8].copy_from_slice(&(sum - targets * 210).to_be_bytes());
-            row.pop();
-            meta.put(&mut txn, name.as_bytes(), &row).unwrap();
-        }
-        txn.commit().unwrap();
-        drop((store, admitter, committer));
-        kinds_read.lock().unwrap().clear();
-
-        let (store, ..) = open(dir.path(), options()).unwrap();
-        assert_eq!(sums(&store), expected);
-        assert_eq!(*kinds_read.lock().unwrap(), [Kind::DELETION; 3]);
     }
 }

@@ -8,6 +8,7 @@ use zeolite_proto::Seq;
 
 use super::free_space::{FreeSpace, entries_max};
 use super::merge::{HeadSize, Merge, is_due};
+use super::old_totals;
 use super::purge::Purger;
 use super::slow_readers::SlowReaders;
 use super::sweep::Sweeper;
@@ -74,7 +75,7 @@ impl Committer {
         meta: &Meta,
     ) -> Result<Self, OpenError> {
         let inner = Arc::clone(&store.0);
-        let converted = store.snapshot().and_then(|snapshot| StoredBytes::converted(&snapshot));
+        let converted = store.snapshot().and_then(|snapshot| old_totals::convert(&snapshot));
         let txn = inner.read_txn()?;
         let free_space = FreeSpace::measure(&inner, &txn, &inner.head.load(), 0)?;
         let exempt = inner.options.exempt.as_ref();
