@@ -53,6 +53,9 @@ const ESTABLISHED_DIVISOR: u64 = 64;
 const DOMINANT_DIVISOR: u64 = 16;
 const DOMINANT_ODDS: u128 = 4;
 
+/// A key with less than the largest dominant key's bytes divided by this is only a busy bystander.
+const BYSTANDER_DIVISOR: u64 = 4;
+
 /// Private messages are a flood if the share of all other events has fallen by this factor. Their
 /// earlier share counts as at least a quarter, so that a relay for messages is protected too.
 const CROWDING_FACTOR: f64 = 3.0;
@@ -480,13 +483,15 @@ fn dominant_keys(
     for event in during {
         *by_key.entry(key_of(event)).or_default() += event.bytes;
     }
-    by_key.retain(|_, bytes| *bytes > total / DOMINANT_DIVISOR);
+    by_key.retain(|key, bytes| key.is_some() && *bytes > total / DOMINANT_DIVISOR);
     by_key.retain(|key, bytes| {
         let earlier = bytes_of(before, |event| key_of(event) == *key);
         let odds_now = u128::from(*bytes) * u128::from(before_total - earlier);
         let odds_before = u128::from(earlier) * u128::from(total - *bytes);
         odds_now > DOMINANT_ODDS * odds_before
     });
+    let largest = by_key.values().copied().max().unwrap_or(0);
+    by_key.retain(|_, bytes| *bytes >= largest / BYSTANDER_DIVISOR);
     by_key.into_keys().flatten().map(prefix).collect()
 }
 

@@ -154,6 +154,20 @@ fn flood_from_one_key_spares_the_gift_wraps_that_arrive_with_it() {
 }
 
 #[test]
+fn flood_from_one_key_spares_a_regular_who_is_busy_at_the_same_time() {
+    const REACTION: u16 = 7;
+    for_seeds(1, |rng| {
+        let mut store = Bounded::with_history(20, rng);
+        store.now += 2 * HOUR;
+        let now = store.now;
+        store.add_by([(1, REACTION, now); 60].into_iter().chain([(999, NOTE, now); 300]));
+        store.pass(|_, _| {});
+        assert!(store.evictor.tally.flood_events > 0);
+        assert_eq!(store.events().iter().filter(|event| event.1 == REACTION).count(), 60);
+    });
+}
+
+#[test]
 fn flood_of_deletion_requests_spares_the_gift_wraps_that_arrive_with_it() {
     for_seeds(1, |rng| {
         let mut store = Bounded::with_history(20, rng);
