@@ -64,8 +64,13 @@ impl WsClient {
 
     fn try_recv_text(&mut self) -> tungstenite::Result<String> {
         loop {
-            if let Message::Text(text) = self.socket.read()? {
-                return Ok(text.to_string());
+            match self.socket.read() {
+                Ok(Message::Text(text)) => return Ok(text.to_string()),
+                Ok(_) => {}
+                // The kernel does not restart an interrupted read on a socket with a timeout.
+                Err(tungstenite::Error::Io(error))
+                    if error.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
             }
         }
     }
