@@ -66,7 +66,7 @@ pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
 /// Runs a relay until SIGTERM or SIGINT, then stops it in order. A second signal ends the process
 /// at once.
 ///
-/// It takes over the process: its signals, its `tracing` subscriber and the allocator's settings. To
+/// The relay takes over the process: its signals, its `tracing` subscriber and the allocator's settings. To
 /// run a relay beside other work, use [`start`](crate::start).
 ///
 /// # Errors
