@@ -4,7 +4,7 @@ mod zeolite;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use tempfile::TempDir;
+use zeolite_loadgen::world::Port;
 
 use super::engine::{Installed, fill, fill_words, find_program};
 use super::process::{Launcher, Process};
@@ -36,12 +37,14 @@ pub struct Instance<'a> {
     launcher: Launcher,
     dir: TempDir,
     port: u16,
+    /// Keeps the system from giving the port to another program while the relay is not running.
+    _reserved: Vec<Port>,
     /// The value of each placeholder.
     values: Vec<(&'static str, String)>,
 }
 
 impl<'a> Instance<'a> {
-    /// An empty store, and a configuration for a port that is free at this moment.
+    /// An empty store, and a configuration for a port of its own.
     pub fn create(
         launcher: &Launcher,
         installed: &'a Installed,
@@ -50,7 +53,8 @@ impl<'a> Instance<'a> {
         let dir = tempfile::tempdir_in(work)?;
         let store = dir.path().join("store");
         fs::create_dir(&store)?;
-        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
+        let reserved = Port::reserve(1)?;
+        let port = reserved[0].address().port();
         let mut values = vec![
             ("bin", installed.program.to_string_lossy().into_owned()),
             ("port", port.to_string()),
@@ -61,7 +65,7 @@ impl<'a> Instance<'a> {
             fs::write(&path, fill(&config.template, &values))?;
             values.push(("config", path.to_string_lossy().into_owned()));
         }
-        Ok(Self { installed, launcher: launcher.clone(), dir, port, values })
+        Ok(Self { installed, launcher: launcher.clone(), dir, port, _reserved: reserved, values })
     }
 
     /// Another instance whose store holds the same. Waits for the disk, so that no later

@@ -12,6 +12,7 @@ mod figures;
 mod interruption;
 mod line;
 mod members;
+mod ports;
 mod private_kinds;
 mod released_paths;
 mod report;

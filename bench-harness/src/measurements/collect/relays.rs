@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufWriter, Write};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -75,7 +76,7 @@ struct Relay<'a> {
     line: Option<Line>,
     instance: Instance<'a>,
     quirk: Quirk,
-    own_port: Port,
+    own_address: SocketAddr,
 }
 
 pub(super) struct Relays<'a> {
@@ -98,12 +99,12 @@ impl<'a> Relays<'a> {
         let mut world = World::new(events, follows, listed_ports.iter().map(Port::url).collect());
         let mut alive = BTreeMap::new();
         let mut imports = Vec::new();
-        for (number, own_port) in Port::reserve(sites.len())?.into_iter().enumerate() {
-            let (make, quirk) = sites[number];
+        for (number, &(make, quirk)) in sites.iter().enumerate() {
             if quirk != Quirk::Dead {
                 let installed = engines.iter().find(|engine| engine.name() == make);
                 let instance = bench.empty(installed.unwrap_or(engine::zeolite()?))?;
-                let mut relay = Relay { process: None, line: None, instance, quirk, own_port };
+                let own_address = instance.address();
+                let mut relay = Relay { process: None, line: None, instance, quirk, own_address };
                 imports.push(relay.start_import(&world, number)?);
                 alive.insert(number, relay);
             }
@@ -143,7 +144,7 @@ impl<'a> Relays<'a> {
         let meter = Meter::new()?;
         let mut upstreams = BTreeMap::new();
         for (number, relay) in &mut self.alive {
-            let address = relay.own_port.address();
+            let address = relay.own_address;
             relay.start(address.port(), relay.quirk)?;
             if relay.quirk == Quirk::Slow {
                 relay.line = Some(Line::start(address, SLOW)?);
@@ -169,7 +170,7 @@ impl Relay<'_> {
         if self.instance.installed.engine.import.is_empty() {
             return Ok(None);
         }
-        self.configure(self.own_port.address().port(), Quirk::None)?;
+        self.configure(self.own_address.port(), Quirk::None)?;
         let path = self.instance.dir().join("events.ndjson");
         let mut file = BufWriter::new(File::create(&path)?);
         for event in world.events_of(number) {
@@ -190,7 +191,7 @@ impl Relay<'_> {
         if let Some(import) = import {
             import.complete()?;
         }
-        let address = self.own_port.address();
+        let address = self.own_address;
         // A rate limit changes nothing about what is served, and would refuse these queries.
         let quirk = if self.quirk == Quirk::RateLimited { Quirk::None } else { self.quirk };
         self.start(address.port(), quirk)?;
