@@ -1,14 +1,14 @@
 //! Requests to a relay, by HTTP and by WebSocket. The client is tungstenite's, so it shares no code with
 //! the product.
 
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, HandshakeError, Message, WebSocket};
 
-use crate::{Factory, PATIENCE, await_progress};
+use crate::{Factory, PATIENCE, await_progress, uninterrupted};
 
 /// Events that [`WsClient::publish_all`] sends before it reads answers.
 const PUBLISHED_AT_ONCE: usize = 100;
@@ -36,10 +36,31 @@ impl WsClient {
         socket: TcpStream,
     ) -> tungstenite::Result<Self> {
         set_patience(&socket)?;
-        match tungstenite::client(request, socket) {
-            Ok((socket, _)) => Ok(Self { socket }),
-            Err(HandshakeError::Failure(error)) => Err(error),
-            Err(HandshakeError::Interrupted(_)) => panic!("no answer to the handshake"),
+        // A handshake cannot resume after an interrupted read, so `peek` does the waiting.
+        socket.set_nonblocking(true)?;
+        let mut handshake = tungstenite::client(request, socket);
+        loop {
+            match handshake {
+                Ok((socket, _)) => {
+                    socket.get_ref().set_nonblocking(false)?;
+                    return Ok(Self { socket });
+                }
+                Err(HandshakeError::Failure(error)) => return Err(error),
+                Err(HandshakeError::Interrupted(pending)) => {
+                    await_answer(pending.get_ref().get_ref())?;
+                    handshake = pending.handshake();
+                }
+            }
+        }
+    }
+
+    /// The next message of any type. Retries as [`uninterrupted`] does.
+    pub fn read(&mut self) -> tungstenite::Result<Message> {
+        loop {
+            match self.socket.read() {
+                Err(tungstenite::Error::Io(error)) if error.kind() == ErrorKind::Interrupted => {}
+                result => return result,
+            }
         }
     }
 
@@ -64,13 +85,8 @@ impl WsClient {
 
     fn try_recv_text(&mut self) -> tungstenite::Result<String> {
         loop {
-            match self.socket.read() {
-                Ok(Message::Text(text)) => return Ok(text.to_string()),
-                Ok(_) => {}
-                // The kernel does not restart an interrupted read on a socket with a timeout.
-                Err(tungstenite::Error::Io(error))
-                    if error.kind() == std::io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
+            if let Message::Text(text) = self.read()? {
+                return Ok(text.to_string());
             }
         }
     }
@@ -168,13 +184,23 @@ impl WsClient {
     #[track_caller]
     pub fn close_code(&mut self) -> u16 {
         loop {
-            match self.socket.read() {
+            match self.read() {
                 Ok(Message::Close(Some(close))) => return close.code.into(),
                 Ok(_) => {}
                 Err(error) => panic!("no close frame: {error}"),
             }
         }
     }
+}
+
+/// Waits until a non-blocking socket has more of the handshake to read.
+fn await_answer(socket: &TcpStream) -> std::io::Result<()> {
+    socket.set_nonblocking(false)?;
+    if let Err(error) = uninterrupted(|| socket.peek(&mut [0])) {
+        assert_ne!(error.kind(), ErrorKind::WouldBlock, "no answer to the handshake");
+        return Err(error);
+    }
+    socket.set_nonblocking(true)
 }
 
 /// Makes waiting for a socket end some time.

@@ -7,6 +7,7 @@
 
 #![forbid(unsafe_code)]
 
+use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
 mod client;
@@ -79,6 +80,17 @@ pub fn await_progress(what: &str, mut left: impl FnMut() -> u64) {
         });
         if least > 0 {
             std::thread::sleep(PAUSE_MIN);
+        }
+    }
+}
+
+/// Retries a call that a signal interrupted. The kernel does not restart a read on a socket with a
+/// timeout, and any test can receive the `SIGCHLD` of another test's child process.
+pub fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    loop {
+        match call() {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
         }
     }
 }

@@ -24,11 +24,11 @@ fn people() -> Factory {
 
 fn log_in(url: &str, person: usize) -> Reached<WsClient> {
     let mut client = WsClient::try_connect(url)?;
-    let greeting: Value = serde_json::from_str(client.socket.read()?.to_text()?).expect("JSON");
+    let greeting: Value = serde_json::from_str(client.read()?.to_text()?).expect("JSON");
     let challenge = greeting[1].as_str().expect("a private relay greets with a challenge");
     let login = people().login(person, PUBLIC_URL, challenge);
     client.socket.send(json!(["AUTH", login]).to_string().into())?;
-    assert_eq!(client.socket.read()?.to_text()?, json!(["OK", login["id"], true, ""]).to_string());
+    assert_eq!(client.read()?.to_text()?, json!(["OK", login["id"], true, ""]).to_string());
     Ok(client)
 }
 

@@ -76,7 +76,7 @@ impl Load {
     fn subscribe(&self, mut client: WsClient) {
         _ = client.socket.send(json!(["REQ", "all", {"limit": 100}]).to_string().into());
         let mut seen = Ids::new();
-        while let Ok(message) = client.socket.read() {
+        while let Ok(message) = client.read() {
             let message: Value = serde_json::from_slice(&message.into_data()).unwrap_or_default();
             if message[0] == "EVENT" {
                 let mut tally = self.tally();
@@ -190,7 +190,7 @@ fn corpus_arrives_on_another_node() {
         reader.query("all", &json!({}));
         let (sender, arrivals) = std::sync::mpsc::channel();
         thread::spawn(move || {
-            while let Ok(message) = reader.socket.read() {
+            while let Ok(message) = reader.read() {
                 _ = message.is_text().then(|| sender.send((Instant::now(), message)));
             }
         });

@@ -54,7 +54,7 @@ impl Publisher {
             return answered;
         }
         while answered < EVENTS
-            && let Ok(message) = client.socket.read()
+            && let Ok(message) = client.read()
         {
             let Message::Text(text) = message else { continue };
             let answer: Value = serde_json::from_str(&text).expect("JSON");

@@ -4,7 +4,7 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
 use zeolite_store::{FORMAT_VERSION, format_of};
-use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir};
+use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir, uninterrupted};
 
 use crate::released_stores::released;
 
@@ -128,7 +128,7 @@ fn long_conversion_extends_the_time_out_until_the_relay_is_ready() {
     systemd.set_read_timeout(Some(PATIENCE)).unwrap();
     let receive = || {
         let mut message = [0; 64];
-        let length = systemd.recv(&mut message).unwrap();
+        let length = uninterrupted(|| systemd.recv(&mut message)).unwrap();
         String::from_utf8_lossy(&message[..length]).into_owned()
     };
     let is_extension = |message: &String| message.starts_with("EXTEND_TIMEOUT_USEC=");

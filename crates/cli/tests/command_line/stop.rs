@@ -23,7 +23,7 @@ fn sigterm_under_load_loses_nothing_that_was_acknowledged() {
     relay.signal("TERM");
     let mut acknowledged = Vec::new();
     loop {
-        match publisher.socket.read().expect("a close frame comes last") {
+        match publisher.read().expect("a close frame comes last") {
             Message::Text(text) => {
                 let ok: Value = serde_json::from_str(&text).expect("JSON");
                 assert_eq!((&ok[0], &ok[2]), (&json!("OK"), &json!(true)));

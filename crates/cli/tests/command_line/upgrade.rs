@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocket};
 use zeolite_testkit::{
     Factory, PATIENCE, RelayEndpoint, RelayProcess, TestDir, WsClient, eventually, free_port,
-    signal,
+    signal, uninterrupted,
 };
 
 use crate::support::{TIME, test_dir};
@@ -224,7 +224,7 @@ fn systemd_is_told_the_new_process_and_the_old_one_ends() {
     assert!(old.success() && health.starts_with("HTTP/1.1 200"), "{old} {health}");
     for expected in ["READY=1", &format!("MAINPID={}", writer_pid(&dir)), "STOPPING=1"] {
         let mut message = [0; 64];
-        let length = systemd.recv(&mut message).unwrap();
+        let length = uninterrupted(|| systemd.recv(&mut message)).unwrap();
         assert_eq!(&message[..length], expected.as_bytes());
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::json;
 use tokio_tungstenite::tungstenite;
-use zeolite_testkit::ids_of;
+use zeolite_testkit::{free_port, ids_of};
 
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::support::{BASE, Mirror, notes};
@@ -120,9 +120,7 @@ fn upstream_that_falls_silent_is_given_up() {
 /// The address has no listener: the mirror gives up with that reason.
 #[test]
 fn unreachable_upstream_is_named() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let url = format!("ws://{}", listener.local_addr().expect("it is bound"));
-    drop(listener);
+    let url = format!("ws://127.0.0.1:{}", free_port());
     let ran = Mirror::new().run(&url, "--once");
     assert_eq!(ran.code, 1, "{ran:?}");
     assert!(ran.stderr.contains("cannot connect"), "{ran:?}");

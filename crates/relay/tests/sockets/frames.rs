@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::thread;
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, exchange};
+use zeolite_testkit::{Factory, exchange, uninterrupted};
 
 use crate::support::{TestRelay, relay};
 
@@ -77,7 +77,11 @@ fn check_refused(relay: &TestRelay, frames: &[&[u8]], code: u16) {
     socket.write_all(&frames.concat()).unwrap();
     let (opcode, payload) = read(&mut socket);
     assert_eq!((opcode, &payload[..2]), (CLOSE, &code.to_be_bytes()[..]));
-    assert_eq!(socket.read(&mut [0]).unwrap(), 0, "the stream ends after the close frame");
+    assert_eq!(
+        uninterrupted(|| socket.read(&mut [0])).unwrap(),
+        0,
+        "the stream ends after the close frame"
+    );
     assert_still_serves(relay);
 }
 
@@ -108,7 +112,7 @@ fn messages_may_be_cut_anywhere() {
     assert_eq!(read_json(&mut socket)[0], "COUNT");
     socket.write_all(&frame(true, CLOSE, &[&1000_u16.to_be_bytes()[..], b"bye"].concat())).unwrap();
     assert_eq!(read(&mut socket), (CLOSE, 1000_u16.to_be_bytes().to_vec()));
-    assert_eq!(socket.read(&mut [0]).unwrap(), 0);
+    assert_eq!(uninterrupted(|| socket.read(&mut [0])).unwrap(), 0);
 }
 
 #[test]

@@ -115,7 +115,7 @@ fn other_addresses_and_health_do_not_wait() {
     relay.client().publish_all(&notes(10, 100_000));
     let mut greedy = relay.client_at("127.0.0.2").unwrap();
     greedy.send(&json!(["REQ", "all", {}]));
-    let reader = std::thread::spawn(move || while greedy.socket.read().is_ok() {});
+    let reader = std::thread::spawn(move || while greedy.read().is_ok() {});
     eventually("it is throttled", || relay.metric(PAUSES) > 0);
     assert_eq!(relay.client_at("127.0.0.3").unwrap().query("one", &json!({"limit": 1})).len(), 1);
     let request = "GET /health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";

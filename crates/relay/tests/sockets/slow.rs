@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
-use zeolite_testkit::{Factory, WsClient, eventually};
+use zeolite_testkit::{Factory, WsClient, eventually, uninterrupted};
 
 use crate::admin::ADMIN;
 use crate::members_only;
@@ -100,7 +100,7 @@ fn client_that_reads_slowly_is_not_taken_for_dead() {
     let mut bytes = vec![0; 400_000];
     let mut tail = Vec::new();
     loop {
-        let read = socket.read(&mut bytes).unwrap();
+        let read = uninterrupted(|| socket.read(&mut bytes)).unwrap();
         tail.extend_from_slice(&bytes[..read]);
         if String::from_utf8_lossy(&tail).contains("[\"EOSE\"") {
             break;

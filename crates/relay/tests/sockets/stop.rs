@@ -89,7 +89,7 @@ fn client_that_answers_no_pings_is_closed() {
     let mut alive = relay.client();
     // When the one gets its fourth ping, the other has had three and been closed.
     for _ in 0..4 {
-        assert!(matches!(alive.socket.read().unwrap(), Message::Ping(_)));
+        assert!(matches!(alive.read().unwrap(), Message::Ping(_)));
         alive.socket.flush().unwrap();
     }
     let mut bytes = Vec::new();
