@@ -47,8 +47,8 @@ fn four_guarantees_hold_with_the_files_of_init() {
     live(seeds().filter(|seed| !seed.is_multiple_of(2)));
 }
 
-/// Seven seeds in a row have one story each.
+/// Seven seeds in a row have one story each, so no depth runs fewer.
 #[test]
 fn size_limit_spares_the_users_of_the_relay() {
-    live((0..scaled(7)).map(|nth| (1 << 32) + 2 * nth + 1));
+    live((0..scaled(7).max(7)).map(|nth| (1 << 32) + 2 * nth + 1));
 }
