@@ -368,7 +368,7 @@ impl<S: LocalStore> Worker<S> {
         }
     }
 
-    /// Returns the effect, unless it sends an event that the policy program must see first.
+    /// Returns the effect, unless it sends an event that the write policy plugin must see first.
     fn apply_up_policy(&mut self, side: Side, effect: Effect) -> Option<Effect> {
         let (Side::From, Some(up_policy)) = (side, &mut self.up_policy) else {
             return Some(effect);

@@ -294,7 +294,7 @@ impl Origin {
         batch.admitted_at
     }
 
-    /// The sender as the policy program is told of it. `None` if the program is not asked: the
+    /// The sender as reported to the write policy plugin. `None` if the plugin is skipped: the
     /// operator's imports are always accepted, and so are events that another node has accepted, and those
     /// of a mirror with `down_plugin`.
     pub(super) fn plugin_source(&self) -> Option<PluginSource<'_>> {
@@ -306,14 +306,14 @@ impl Origin {
         }
     }
 
-    /// Of an event that the policy program judges; `None` for a client's.
+    /// The mirror that delivered an event which the plugin checks; `None` for a client's event.
     pub(super) fn mirror_name(&self) -> Option<&str> {
         let Source::Mirror(batch, _) = &self.source else { return None };
         batch.upstream.judged_as.as_deref()
     }
 
-    /// The publisher's key for the policy program: the author's if the client has logged in with
-    /// it, else the first that it logged in with.
+    /// The publisher's key for the plugin: the author's if the client has authenticated with
+    /// it, and otherwise the first key that it authenticated with.
     pub(super) fn login(&self, author: &PubKey) -> Option<PubKey> {
         let Source::Client { conn, .. } = &self.source else { return None };
         let viewer = conn.login.viewer();

@@ -1,13 +1,13 @@
-//! The thread that asks the operator's policy program about events, between verifiers and admitter.
+//! The thread that submits events to the write policy plugin, between the verifiers and the admitter.
 //!
 //! ```text
-//! slices --> a lane for each sender --turns--> program
+//! slices --> a lane for each sender --turns--> plugin
 //!                 |        ^------rulings--------+
 //!                 +--decided events, as new slices--> admitter
 //! ```
 //!
-//! The program is often the slowest stage, so senders take turns here as they do in the queue. An event
-//! waits for the earlier ones of its own sender, and for the few questions that the program has already.
+//! The plugin is often the slowest stage, so senders take turns here as they do in the queue. An event
+//! waits only for its sender's earlier events, and for the few requests that the plugin already has.
 //! `recall` empties the lanes when the relay stops or reloads.
 
 mod lanes;

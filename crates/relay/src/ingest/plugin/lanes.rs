@@ -1,10 +1,10 @@
-//! The order in which the policy program is asked.
+//! The order in which events are submitted to the write policy plugin.
 //!
-//! What the program was asked cannot be overtaken, so it gets only as many questions as keep it busy: the
-//! *window*. Senders fill it by turns. A sender with few events may have one question beyond it.
+//! A request cannot be overtaken once it has been sent, so the plugin gets only enough of them to keep it busy:
+//! the *window*. Senders take turns filling it. A sender with few events may have one request beyond it.
 //!
-//! As in TCP Vegas, the window grows while answers are about as quick as the quickest, and shrinks otherwise.
-//! So it stays small for a program that handles one event after the other, and grows for one that works on many.
+//! As in TCP Vegas, the window grows while response times stay near their minimum, and shrinks otherwise.
+//! It therefore stays small for a plugin that handles one event at a time, and grows for a concurrent one.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;

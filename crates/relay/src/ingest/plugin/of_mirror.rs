@@ -1,5 +1,5 @@
-//! A mirror's own policy program (`down_plugin`). It judges events before they enter the ingest queue, so
-//! no client waits for it. The upstreams of a mirror share one process, as those of a stream of strfry do.
+//! A mirror's own write policy plugin (`down_plugin`). It judges events before they enter the ingest queue, so
+//! no client waits for it. A mirror's upstreams share one process, like those of a strfry stream.
 
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};

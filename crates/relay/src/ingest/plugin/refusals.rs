@@ -1,4 +1,4 @@
-//! What policy programs have refused since the start, for `status`.
+//! What write policy plugins have rejected since startup, for `status`.
 
 use std::cmp::Reverse;
 
@@ -11,7 +11,7 @@ use crate::limits::PLUGIN_REASONS_MAX;
 
 const OTHER_REASONS: &str = "other reasons";
 
-/// The events of one source that a policy program has refused for one reason.
+/// The events of one source that a plugin has rejected for one reason.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
