@@ -67,12 +67,13 @@ fn unread_log_holds_up_neither_clients_nor_the_stop() {
     let dir = test_dir();
     let (mut process, relay) = start(&dir, "--temporary --set log=debug");
     // Each connection logs a line, until the pipe and the queue of the log are full.
-    eventually("the log loses lines", || {
+    let loses_lines = (0..40).any(|_| {
         for _ in 0..500 {
             assert!(relay.client().query("all", &json!({})).is_empty());
         }
         relay.metric("zeolite_log_lines_lost_total") > 0
     });
+    assert!(loses_lines, "the log's queue holds far fewer than 20,000 lines");
     assert_serves(&relay);
     let output = process.stop("TERM");
     assert_eq!((output.code, output.stdout.as_str()), (0, ""));
