@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// The seeds that have ever failed.
-const REGRESSIONS: [u64; 13] = [
+const REGRESSIONS: [u64; 14] = [
     39_555_266,
     567_281_215,
     1_181_447_536,
@@ -13,6 +13,7 @@ const REGRESSIONS: [u64; 13] = [
     2_216_703_539,
     2_338_456_931,
     2_471_626_938,
+    2_933_933_660,
     3_633_725_777,
     3_892_627_082,
     3_957_771_798,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use zeolite_client::RelayAddress;
 use zeolite_proto::{Event, EventId, Filter, Outcome, Timestamp, Viewer};
@@ -165,7 +166,11 @@ impl<S: LocalStore> StoreWorker<S> {
                 if let Some(tally) = &self.tally {
                     tally.note(&events.iter().map(Event::id).collect::<Vec<_>>());
                 }
-                self.submissions.send(events).expect("its task ends with the worker");
+                // A runtime that shuts down may cancel the submitting task before this one.
+                if let Err(SendError(events)) = self.submissions.send(events) {
+                    let failed = events.iter().map(|event| (event.id(), Outcome::Failed));
+                    _ = self.answers.send(Input::Ingested(failed.collect()));
+                }
             }
             Effect::FetchLocal { ids, bytes_max } => {
                 self.spawn(0, move |store, _| {
@@ -294,5 +299,49 @@ async fn submit_in_order<S: LocalStore>(
             let outcomes = outcomes.await;
             _ = answers.send(Input::Ingested(ids.into_iter().zip(outcomes).collect()));
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::EventParser;
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    struct Accepting;
+
+    impl LocalStore for Accepting {
+        async fn submit(
+            &self,
+            events: Vec<Event>,
+        ) -> impl Future<Output = Vec<Outcome>> + Send + 'static {
+            std::future::ready(vec![Outcome::Stored; events.len()])
+        }
+
+        fn fetch(&self, _: &[EventId], _: usize) -> Result<Vec<Option<Event>>, String> {
+            unreachable!("nothing is uploaded")
+        }
+
+        fn set(&self, _: &Filter) -> Result<LocalSet, ReconcileError> {
+            unreachable!("nothing is compared")
+        }
+
+        fn follow(&self, _: Filter, _: mpsc::Sender<Vec<Event>>) {}
+    }
+
+    #[test]
+    fn events_that_arrive_during_a_shutdown_fail_without_a_panic() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let (answers, mut answered) = mpsc::unbounded_channel();
+        let mut worker = runtime.block_on(async {
+            StoreWorker::new(Arc::new(Accepting), Filter::default(), answers, mpsc::channel(1).0)
+        });
+        drop(runtime);
+        let event = EventParser::new().parse(&Factory::unsigned(1).draft(0).json()).unwrap();
+        let id = event.id();
+        worker.carry_out(Effect::Ingest(vec![event]));
+        let Ok(Input::Ingested(outcomes)) = answered.try_recv() else { panic!("no outcome") };
+        assert_eq!(outcomes, [(id, Outcome::Failed)]);
     }
 }
