@@ -17,6 +17,9 @@ use crate::life::setup::{CLIENT_MEMORY_BYTES, Purpose};
 /// An honest client sends less than a hundredth of the smallest size limit.
 const HONEST_BYTES_MAX: u64 = 9_000;
 
+/// What the quota charges for a deletion request's target. Each request here has one.
+const TOMBSTONE_BYTES: u64 = 210;
+
 /// Clients that publish at once would arrive in no known order, so one sends so many at once.
 const EVENTS_IN_FLIGHT: usize = 50;
 
@@ -46,7 +49,8 @@ impl Life {
     fn honest_count(&self, numbers: &[Number]) -> usize {
         let mut bytes = 0;
         let fitting = numbers.iter().take(EVENTS_IN_FLIGHT).take_while(|&&number| {
-            bytes += self.authors.events[number].bytes;
+            let event = &self.authors.events[number];
+            bytes += event.bytes + if event.kind == 5 { TOMBSTONE_BYTES } else { 0 };
             bytes <= HONEST_BYTES_MAX || !self.has_address_quota()
         });
         fitting.count().max(1)
