@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// The seeds that have ever failed.
-const REGRESSIONS: [u64; 14] = [
+const REGRESSIONS: [u64; 16] = [
     39_555_266,
     567_281_215,
     1_181_447_536,
@@ -14,10 +14,12 @@ const REGRESSIONS: [u64; 14] = [
     2_338_456_931,
     2_471_626_938,
     2_933_933_660,
+    3_451_681_908,
     3_633_725_777,
     3_892_627_082,
     3_957_771_798,
     4_823_235_003,
+    5_157_182_127,
 ];
 
 fn seeds() -> impl Iterator<Item = u64> {

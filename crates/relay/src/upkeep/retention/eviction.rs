@@ -2,12 +2,13 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 
 use zeolite_proto::{EventRef, KindClass, Seq, Timestamp};
 use zeolite_store::ReadError;
 
 use super::insiders::Insiders;
-use super::journal::Record;
+use super::journal::{Journal, Record};
 use super::judge::{Judge, Pressure};
 use super::order::Rank;
 use super::walk::Walk;
@@ -31,6 +32,8 @@ pub(super) type Needed<'a> = dyn Fn(u64) -> Result<u64, ReadError> + 'a;
 #[derive(Default)]
 pub(super) struct Evictor {
     pub(super) record: Record,
+    /// The source of `record`, if events can arrive during a pass.
+    journal: Option<Arc<Journal>>,
     /// On a personal relay.
     insiders: Option<Insiders>,
     pub(super) tally: Tally,
@@ -51,6 +54,10 @@ pub(super) struct Tally {
 impl Evictor {
     pub(super) fn new(record: Record, insiders: Option<Insiders>) -> Self {
         Self { record, insiders, ..Self::default() }
+    }
+
+    pub(super) fn following(journal: Option<Arc<Journal>>) -> Self {
+        Self { journal, ..Self::default() }
     }
 
     /// The events of a former insider may lie behind the walks over the outsiders' ranks.
@@ -168,7 +175,7 @@ impl Run<'_, '_> {
             return Ok(true);
         }
         let pass = self.pass;
-        let Evictor { record, insiders, tally, walks, unsampled_bytes } = evictor;
+        let Evictor { record, journal, insiders, tally, walks, unsampled_bytes } = evictor;
         let judge = Judge::new(pass.store, pass.retention, record, self.present);
         let mut judge = Judge { pressure, now: pass.now, insiders: insiders.as_ref(), ..judge };
 
@@ -176,6 +183,10 @@ impl Run<'_, '_> {
         let is_due = |bytes: &u64| bytes + needed_bytes >= bytes_max / DETECTION_DIVISOR;
         if unsampled_bytes.get(&pressure).is_none_or(is_due) {
             unsampled_bytes.insert(pressure, 0);
+            // Otherwise, events imported since the pass began would count as network traffic.
+            if let Some(journal) = journal {
+                judge.record.arrivals = journal.record().arrivals;
+            }
             let before = judge.record.floods.clone();
             judge.detect_flood(bytes_max, listed_through)?;
             if judge.record.floods != before {

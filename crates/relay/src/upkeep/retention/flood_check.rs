@@ -30,10 +30,11 @@ impl FloodCheck {
         let mut cached = self.0.lock();
         cached.take_if(|(_, at)| at.elapsed() >= SAMPLE_LIFETIME);
         let needs_sample = cached.is_none();
+        let last = store.last_seq();
         let (record, _) = cached.get_or_insert_with(|| (journal.record(), Instant::now()));
         let mut judge = Judge::new(store, retention, record, clock::steady());
         if needs_sample && let Some(bytes_max) = retention.bytes_max {
-            judge.detect_flood(bytes_max, store.last_seq())?;
+            judge.detect_flood(bytes_max, last)?;
         }
         if judge.record.floods.dates().is_none() {
             return Ok(vec![false; ids.len()]);

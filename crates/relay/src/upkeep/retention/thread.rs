@@ -121,7 +121,7 @@ impl RetentionThread {
             retention,
             size,
             floor,
-            evictor: Evictor::default(),
+            evictor: Evictor::following(self.journal.clone()),
             disk: DiskWatch::new(self.demand()),
             harm: Harm::default(),
             exempt_excess: 0,

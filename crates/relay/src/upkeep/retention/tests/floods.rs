@@ -345,6 +345,25 @@ fn surge_from_regulars_or_from_an_import_evicts_oldest_first() {
 }
 
 #[test]
+fn events_that_arrive_after_a_pass_has_begun_are_a_flood_unless_imported() {
+    for is_imported in [false, true] {
+        let mut store = Bounded::with_room_for(LIMIT);
+        let now = crate::system::clock::steady().0;
+        store.now = now;
+        store.add(NOTE, (1..=LIMIT).rev().map(|hours| now - hours * HOUR));
+        let journal = Arc::new(Journal::open(&store.store));
+        let mut evictor = Evictor::following(Some(Arc::clone(&journal)));
+        evictor.record = journal.record();
+
+        let _import = is_imported.then(|| journal.begin_import());
+        store.add_by((0..LIMIT / 2).map(|nth| (1_000 + nth, NOTE, now)));
+        store.evictor = evictor;
+        store.pass(|_, _| {});
+        assert_eq!(store.evictor.tally.flood_events == 0, is_imported);
+    }
+}
+
+#[test]
 fn traffic_that_stays_high_for_four_days_becomes_normal() {
     for_seeds(1, |rng| {
         let mut store = Bounded::with_history(20, rng);
