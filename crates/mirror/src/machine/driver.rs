@@ -3,5 +3,7 @@
 mod advance;
 mod collector_setup;
 mod dispatch;
+mod inputs;
+mod saved_state;
 pub(super) mod schedule;
 pub(super) mod state_tracker;

@@ -10,34 +10,35 @@
 //! repeated only if it was incomplete. After uploading from a store, the changed ranges are
 //! compared once more, to find accepted but unlisted events and to update both digests.
 
+mod comparison;
 mod id_lists;
 mod local_digests;
 mod queue;
+mod recovery;
 mod retry_limits;
 
 use std::time::Duration;
 
 use zeolite_client::{Refusal, Refused};
-use zeolite_proto::EventId;
 use zeolite_reconcile::Writer;
 
+use self::comparison::Comparison;
 use self::id_lists::IdListing;
 use self::local_digests::LocalDigests;
 use self::queue::{CompareTask, Queue};
 use self::retry_limits::{Retries, SplitBudget};
 use super::context::{Context, LocalFailureCounter, ReplanReason, RoundOutcome};
-use super::digest_update::{self, DigestUpdate, discard_digest, staged_digest};
+use super::digest_update::{self, DigestUpdate, discard_digest};
 use crate::machine::interface::{
     ComparisonId, Differences, Effect, ReconcileError, ReconcileStep, StepResult,
 };
-use crate::machine::limits::{ROUNDS_MAX, WINDOWS_WAITING_MAX};
+use crate::machine::limits::ROUNDS_MAX;
 use crate::machine::peer::{ProbeResult, SessionEvent};
 use crate::machine::plan::span::Span;
 use crate::machine::plan::strategy::CheckEffort;
-use crate::machine::plan::window::{ChunkKey, Role, Window};
+use crate::machine::plan::window::{ChunkKey, Window};
 use crate::machine::results::verdict::Observation;
 use crate::machine::set_check::{SetCheck, SetVerdict};
-use crate::machine::sync_state::digest;
 use crate::settings::{Direction, Settings};
 
 /// How many of the newest events are fetched with `REQ` to cross-check each set.
@@ -46,78 +47,6 @@ pub(super) struct SampleSizes {
     pub usual: u64,
     /// The sample size to use if the relay turns out to ignore `limit`.
     pub unlimited: u64,
-}
-
-/// One window under comparison.
-#[derive(Debug)]
-struct Comparison {
-    /// `None` until the local set is needed.
-    id: Option<ComparisonId>,
-    task: CompareTask,
-    frame_bytes_max: usize,
-    digest_update: Option<DigestUpdate>,
-    /// A known response to the local side's first message, which saves a round trip.
-    first_response: Option<Vec<u8>>,
-    /// The next message, held back until the queues have space for the ids that its response may list.
-    held_message: Option<Vec<u8>>,
-    /// The number of ids in the latest response, if it was truncated.
-    truncated_id_count: Option<usize>,
-    /// The number of differing ids that are not transferred in this sync direction.
-    ignored_ids: usize,
-    is_answered: bool,
-    /// Reconciliation has finished, so the NIP-77 session is free for verifying the set.
-    is_compared: bool,
-    check: Option<SetCheck>,
-    /// Local events that the upstream's set lacks. Their upload waits for `check`, since a truncated set also lacks
-    /// events that the relay has.
-    unsent: Vec<EventId>,
-    /// A difference was found that is not yet accounted for.
-    differs: bool,
-    /// Some differences did not fit into the transfer queues.
-    is_truncated: bool,
-}
-
-impl Comparison {
-    /// Opens the local set, starting at the earliest changed span.
-    fn start(&mut self, ctx: &mut Context<'_>) {
-        let CompareTask { window, changed, .. } = &self.task;
-        let mut span = window.span;
-        if let Some(changed) = changed.as_ref().filter(|changed| !changed.covers(span)) {
-            span.since = changed.iter().next().map_or(span.since, |first| first.since);
-            self.first_response = Some(digest::mismatch_in_spans(changed));
-        } else if self.first_response.is_none() && self.task.keeps_digest {
-            // Reuse the upstream's fingerprints from before the deletions were synced.
-            self.first_response =
-                staged_digest(window, ctx).map(|it| it.upstream.finest_message().to_vec());
-        }
-        let filter = window.over(span).filter();
-        let step = ReconcileStep::Start { filter, frame_bytes_max: self.frame_bytes_max };
-        self.id = Some(ctx.compare(step));
-    }
-
-    fn pass_to_local_side(&self, message: Vec<u8>, ctx: &mut Context<'_>) {
-        if let Some(id) = self.id {
-            ctx.transfers.counts.rounds += u64::from(self.digest_update.is_none());
-            ctx.peer.push_effect(Effect::Reconcile { id, step: ReconcileStep::Answer(message) });
-        }
-    }
-
-    /// Records the untransferred id count and the oldest timestamp for the next catch-up.
-    fn annotate_digest(&self, ctx: &mut Context<'_>) {
-        if let Some(digest) = staged_digest(&self.task.window, ctx) {
-            digest.ignored_ids = digest.ignored_ids.max(self.ignored_ids as u64);
-            digest.oldest = self.check.as_ref().map_or(digest.oldest, SetCheck::oldest);
-        }
-    }
-
-    fn upload_missing(&mut self, ctx: &mut Context<'_>) {
-        let up = ctx.transfers.send_unlisted(&std::mem::take(&mut self.unsent), ctx.peer);
-        if up.differs && self.task.rounds == 0 {
-            self.check.iter_mut().for_each(SetCheck::record_upload);
-        }
-        self.differs |= up.differs;
-        self.is_truncated |= up.is_truncated;
-    }
 }
 
 #[derive(Debug)]
@@ -432,22 +361,6 @@ impl Comparing {
         }
     }
 
-    fn interrupt(&mut self, text: String, ctx: &mut Context<'_>) {
-        let Some(Comparison { mut task, differs, .. }) = self.end_comparison(ctx) else { return };
-        // Some relays abort on change detection messages, so a second interruption disables them.
-        task.keeps_digest &= self.retries.interruptions == 0;
-        if differs {
-            // The differences found so far are being transferred, and the next round finds the rest.
-            return self.queue.dirty.push(task);
-        }
-        if !self.retries.record_interruption(ctx.peer.is_up()) {
-            let text = ctx.peer.session.refusal.clone().unwrap_or(text);
-            self.fall_back(task.window, Refused::new(Refusal::Final, text), ctx);
-        } else {
-            self.queue.waiting.push_front(task);
-        }
-    }
-
     /// Handles the result of the local side's reconciliation step.
     pub(super) fn on_reconciled(
         &mut self,
@@ -533,73 +446,6 @@ impl Comparing {
         comparison.held_message = next.map(|message| id_lists::strip_id_lists(message, listing));
         if comparison.is_compared {
             self.retries.record_success();
-        }
-    }
-
-    fn fail_locally(&mut self, text: String, ctx: &mut Context<'_>) {
-        let Some(Comparison { task, .. }) = self.end_comparison(ctx) else { return };
-        if self.retries.record_local_failure() {
-            self.retries.pause(ctx.peer.now());
-            return self.queue.waiting.push_front(task);
-        }
-        ctx.evidence.add(Observation::LocalFailed(text));
-        self.queue.waiting.clear();
-        self.queue.dirty.clear();
-        ctx.coverage.staged_digests.clear();
-    }
-
-    fn on_refused(&mut self, task: CompareTask, refused: Refused, ctx: &mut Context<'_>) {
-        match refused.kind {
-            Refusal::TooLarge => self.split(task.window, refused.text, ctx),
-            _ => self.replan_reason = Some(ReplanReason::Refused(task.window, refused)),
-        }
-    }
-
-    /// Splits a window that is too large in two, and queues the newer half first. The number of splits is bounded.
-    fn split(&mut self, window: Window, text: String, ctx: &mut Context<'_>) {
-        ctx.peer.client.note_gain();
-        let is_hopeless =
-            !self.splits.try_consume() || self.queue.waiting.len() >= WINDOWS_WAITING_MAX;
-        if is_hopeless {
-            let text = format!("too many windows refused: {text}");
-            self.fall_back(window, Refused::new(Refusal::Final, text), ctx);
-        } else if let Some((older, newer)) = window.span.split(ctx.peer.wall()) {
-            ctx.transfers.counts.splits += 1;
-            self.queue.waiting.push_front(CompareTask::new(window.over(older), false));
-            self.queue.waiting.push_front(CompareTask::new(window.over(newer), false));
-        } else {
-            self.splits.oversized_seconds += 1;
-            if window.chunk.role == Role::EarlyDeletions {
-                return;
-            }
-            ctx.evidence.add(Observation::SecondTooLarge { second: window.span.since, text });
-            self.queue.to_paginate.push(window);
-        }
-    }
-
-    /// Leaves this window for pagination, and continues with the others.
-    pub(super) fn fall_back_for_window(&mut self, window: Window) {
-        if window.chunk.role != Role::EarlyDeletions {
-            self.queue.to_paginate.push(window);
-        }
-    }
-
-    /// Leaves all windows with this window's role for pagination. Other roles continue, because an upstream that
-    /// rejects the filter for deletion requests may still reconcile the main filter.
-    pub(super) fn fall_back(&mut self, window: Window, refused: Refused, ctx: &mut Context<'_>) {
-        let role = window.chunk.role;
-        self.queue.fall_back(window);
-        self.retries.interruptions = 0;
-        self.splits.oversized_seconds = 0;
-        if role == Role::Private && refused.kind == Refusal::Auth && !ctx.peer.has_key {
-            // Pagination would be rejected too, and some relays would first wait for authentication.
-            let to_paginate =
-                self.queue.to_paginate.extract_if(.., |window| window.chunk.role == role);
-            to_paginate.for_each(|window| discard_digest(&window, ctx));
-            return ctx.evidence.add(Observation::PrivateRefused(refused.text));
-        }
-        if role == Role::Main {
-            ctx.evidence.add(Observation::NoNegentropy(refused));
         }
     }
 }

@@ -339,7 +339,8 @@ fn describe(
     };
     let advice = match examples[0] {
         Observation::Redacted(_) => {
-            "pass --auth-key-file with a key that may read them, or import an export of that relay"
+            "if the copy will not be publicly readable, pass --auth-key-file with a key that may \
+             read them, or import an export of that relay"
         }
         _ => advice(cause, settings),
     };
