@@ -107,7 +107,9 @@ impl RestoreAnyway {
     }
 }
 
-settings! { pub struct Settings {
+settings! {
+/// What a mirror syncs, with which relay, and how. The same settings make up a `[[mirror]]` table.
+pub struct Settings {
     /// URL of the upstream relay. Use urls for more than one.
     url: RelayAddress = "ws://localhost", address().required();
     /// Several upstream relays, instead of url. An event that is on more than one is downloaded only once.
@@ -189,7 +191,9 @@ settings! { pub struct Settings {
     }
 } }
 
-settings! { pub struct Budget {
+settings! {
+/// Resource limits that all mirrors of one process share.
+pub struct Budget {
     /// Maximum number of connections across all mirrors. If there are more upstreams, they take turns.
     sockets_max: usize = 256, integer(2, 65_536);
     /// Memory limit for downloads across all mirrors. With less memory, fewer upstreams catch up at a time.

@@ -18,7 +18,9 @@ use zeolite_store::Durability;
 
 use super::value_parsers::{contact_form, log, own_url_form, web_url_form};
 
-settings! { pub struct Config {
+settings! {
+/// A relay's whole configuration. Its fields are the keys and tables of `relay.toml`.
+pub struct Config {
     /// IP address and port to listen on for clients.
     listen: SocketAddr = "127.0.0.1:7447",
         socket_address("\"127.0.0.1:7447\" or \"[::]:7447\"");
