@@ -7,6 +7,7 @@ pub mod escape;
 pub mod log;
 pub(crate) mod memory;
 pub mod permissions;
+pub(crate) mod signature;
 pub(crate) mod systemd;
 mod thread_pools;
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bip340_batch::Verifier;
 use hyper::StatusCode;
 use parking_lot::Mutex;
 use zeolite_policy::{HTTP_AUTH_AGE_S_MAX, read_http_auth};
@@ -12,11 +11,11 @@ use zeolite_proto::{PubKey, Timestamp};
 
 use crate::cluster::Node;
 use crate::data_dir::{USED_REQUESTS_FILE as FILE, read_json, write_json};
+use crate::system::signature::has_valid_signature;
 
 pub(super) struct AdminAuth {
     admins: BTreeSet<PubKey>,
     own_urls: Vec<String>,
-    verifier: Verifier,
     dir: PathBuf,
     /// The replay cache: maps each used token's signature to its `created_at`. Entries are
     /// persisted until they expire. Only administrators' tokens are added, so nobody else can fill
@@ -33,8 +32,7 @@ impl AdminAuth {
             tracing::warn!(%error, "{FILE} is unreadable, so the last minute's requests can be replayed");
             None
         });
-        let (verifier, used) = (Verifier::new(admins.len()), Mutex::new(used.unwrap_or_default()));
-        Self { admins, own_urls, verifier, dir: dir.into(), used }
+        Self { admins, own_urls, dir: dir.into(), used: Mutex::new(used.unwrap_or_default()) }
     }
 
     /// Marks a token as used and persists that. Returns false if it was already used.
@@ -77,7 +75,7 @@ impl AdminAuth {
             let why = "this key is not an administrator (admin.pubkeys)";
             return Err((StatusCode::FORBIDDEN, why.to_owned()));
         }
-        if !self.verifier.verify(&admin.0, &event.view().id().0, &event.view().sig().0) {
+        if !has_valid_signature(&event) {
             return refused("the authorisation's signature is wrong");
         }
         let mut is_new = self.mark_used(signature.clone(), at, now);

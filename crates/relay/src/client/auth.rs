@@ -15,6 +15,7 @@ use crate::limits::AUTHS_PER_EVENT_TOKEN;
 use crate::query::Job;
 use crate::query::auth_backfill::BackfillJob;
 use crate::system::clock;
+use crate::system::signature::has_valid_signature;
 
 impl ConnReader<'_> {
     /// Verifies an `AUTH` event. It is charged like an `EVENT`, since verifying takes 0.1 ms on
@@ -30,7 +31,7 @@ impl ConnReader<'_> {
                 .send_buffer
                 .reply(&RelayMsg::Ok(&id.to_string(), Err(rate_limited_reason())));
         }
-        let is_signed = login.has_valid_signature(&event);
+        let is_signed = has_valid_signature(&event);
         if is_additional_key
             && (!is_signed || login.key_count().is_multiple_of(AUTHS_PER_EVENT_TOKEN))
             && let Some(wait) = self.limiter().charge(Resource::Events, 1)

@@ -16,6 +16,7 @@ use crate::limits::MEMBERSHIP_REQUEST_AGE_S_MAX;
 use crate::live::subscription::Subscription;
 use crate::metrics::activity::EventArrival;
 use crate::system::clock;
+use crate::system::signature::has_valid_signature;
 
 impl ConnReader<'_> {
     /// Handles a join or leave request. The change takes effect before the client's next message.
@@ -44,7 +45,7 @@ impl ConnReader<'_> {
             let text = "created_at is more than 5 minutes off; check your clock";
             return Err(Reason::new(Prefix::Restricted, text));
         }
-        if !self.conn.auth.has_valid_signature(request) {
+        if !has_valid_signature(request) {
             return Err(Reason::invalid("the signature is wrong"));
         }
         if request.kind() == Kind::LEAVE_REQUEST {

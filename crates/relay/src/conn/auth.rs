@@ -9,11 +9,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bip340_batch::Verifier;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use zeolite_proto::{
-    Event, EventRef, Filter, PrivateKinds, PubKey, Reason, Recipients, RelayMsg, Seq, Viewer,
+    EventRef, Filter, PrivateKinds, PubKey, Reason, Recipients, RelayMsg, Seq, Viewer,
 };
 use zeolite_session::{Challenge, LoginTerms, Logins};
 
@@ -21,14 +20,10 @@ use crate::conn::Conn;
 use crate::conn::log::shorten;
 use crate::system::random_bytes;
 
-/// The capacity of the verifier's cache of decompressed public keys.
-const KEY_CACHE_CAPACITY: usize = 1_024;
-
-/// The authentication settings and signature verifier that all connections share.
+/// The authentication settings that all connections share.
 pub(crate) struct AuthService {
     terms: Arc<LoginTerms>,
     anonymous: Arc<Viewer>,
-    verifier: Verifier,
 }
 
 impl AuthService {
@@ -37,7 +32,6 @@ impl AuthService {
         Arc::new(Self {
             terms: Arc::new(terms),
             anonymous: Arc::new(Viewer::anonymous(private_kinds).remote()),
-            verifier: Verifier::new(KEY_CACHE_CAPACITY),
         })
     }
 }
@@ -121,11 +115,6 @@ impl ConnAuth {
         *self.history.get_mut() = Some(Box::new(AuthHistory { positions, superseded: Vec::new() }));
         *self.has_history.get_mut() = true;
         self.viewer.store(viewer.into());
-    }
-
-    pub(crate) fn has_valid_signature(&self, login: &Event) -> bool {
-        let login = login.view();
-        self.service.verifier.verify(&login.pubkey().0, &login.id().0, &login.sig().0)
     }
 
     pub(crate) fn viewer(&self) -> Arc<Viewer> {

@@ -1,0 +1,61 @@
+//! Verifies the signatures that grant access: authentication (NIP-42), join and leave requests
+//! (NIP-43), and admin requests (NIP-98).
+//!
+//! These use k256 rather than our own batch verifier. They arrive one at a time, so batching gains
+//! nothing, and a wrong result would let someone in.
+
+use k256::schnorr::{Signature, VerifyingKey};
+use zeolite_proto::Event;
+
+/// Whether the event's author has signed its id. The parser has already checked the id.
+pub(crate) fn has_valid_signature(event: &Event) -> bool {
+    let event = event.view();
+    let Ok(key) = VerifyingKey::from_slice(&event.pubkey().0) else { return false };
+    let Ok(signature) = Signature::from_bytes(&event.sig().0) else { return false };
+    key.verify_raw(&event.id().0, &signature).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use zeolite_proto::EventParser;
+    use zeolite_testkit::{Factory, canonical_id};
+
+    use super::*;
+
+    fn is_valid(event: &Value) -> bool {
+        has_valid_signature(&EventParser::new().parse(&event.to_string()).expect("a valid id"))
+    }
+
+    #[test]
+    fn only_the_authors_signature_of_this_event_is_valid() {
+        let mut factory = Factory::new(1);
+        let event = factory.login(0, "wss://relay.example", "challenge");
+        assert!(is_valid(&event));
+
+        let (r, s) = event["sig"].as_str().expect("a string").split_at(64);
+        let (zero, overflow) = ("0".repeat(64), "f".repeat(64));
+        for (case, signature) in [
+            ("another key", factory.signature(1, &canonical_id(&event))),
+            ("another event", factory.signature(0, &"1".repeat(64))),
+            ("r is zero", format!("{zero}{s}")),
+            ("s is zero", format!("{r}{zero}")),
+            ("r exceeds the field", format!("{overflow}{s}")),
+            ("s exceeds the group order", format!("{r}{overflow}")),
+        ] {
+            let mut forged = event.clone();
+            forged["sig"] = json!(signature);
+            assert!(!is_valid(&forged), "{case}");
+        }
+    }
+
+    #[test]
+    fn key_that_is_not_on_the_curve_is_rejected() {
+        for key in ["0".repeat(64), "f".repeat(64), format!("{:064x}", 5)] {
+            let mut event = Factory::new(1).login(0, "wss://relay.example", "challenge");
+            event["pubkey"] = json!(key);
+            event["id"] = json!(canonical_id(&event));
+            assert!(!is_valid(&event), "{key}");
+        }
+    }
+}
