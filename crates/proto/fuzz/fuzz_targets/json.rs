@@ -175,6 +175,8 @@ fn seed_inputs() -> Vec<Vec<u8>> {
         json!(["NEG-ERR", "sub", "blocked: too many", {"max": "1000"}]),
         json!(["OK", id, true, "duplicate: have it"]),
         json!(["ok", "", "False"]),
+        json!(["OK", id, false, "rate-limited: slow down", 1_500]),
+        json!(["CLOSED", "sub", "rate-limited: slow down", "250"]),
         json!(["EOSE", "sub", ["more", "finish"]]),
         json!(["CLOSED", "sub", "auth-required: members only"]),
         json!(["NOTICE", "n".repeat(4096)]),

@@ -51,10 +51,10 @@ pub fn relay_message(json: &str) -> Option<Value> {
             if id.is_empty() && !accepted {
                 id = "0".repeat(64);
             }
-            is_hex(&id, 64).then(|| json!([verb, id, accepted, text(at(3))]))?
+            is_hex(&id, 64).then(|| json!([verb, id, accepted, reason(at(3), at(4))]))?
         }
         "EOSE" => json!([verb, parse_string(at(1))?, parse_eose_hint(at(2))]),
-        "CLOSED" => json!([verb, parse_string(at(1))?, text(at(2))]),
+        "CLOSED" => json!([verb, parse_string(at(1))?, reason(at(2), at(3))]),
         "NOTICE" | "AUTH" => json!([verb, text(at(1))]),
         "COUNT" => json!([verb, parse_string(at(1))?, parse_number(&optional(at(2)))]),
         "NEG-MSG" => json!([verb, parse_string(at(1))?, parse_string(at(2))?]),
@@ -77,6 +77,17 @@ fn text(raw: &str) -> String {
     let mut text = parse_string(raw).unwrap_or_default();
     text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
     text
+}
+
+/// A rate limit's reason is cut to 200 bytes and ends with the retry delay, if one follows it.
+fn reason(raw: &str, delay: &str) -> String {
+    let text = text(raw);
+    match parse_number(&optional(delay)) {
+        Some(millis) if text.contains("rate-limited:") => {
+            format!("{} (retry in {millis} ms)", &text[..text.floor_char_boundary(200)])
+        }
+        _ => text,
+    }
 }
 
 fn parse_flag(raw: &str) -> Option<bool> {
