@@ -12,7 +12,7 @@ use crate::set::{Bound, Edge, Set, SetItem};
 pub(crate) struct Frame {
     writer: Writer,
     usable_bytes: usize,
-    /// The byte budget for the output of [`Self::split`].
+    /// The byte budget for the fingerprints that [`Self::split`] writes.
     split_bytes_max: usize,
     split_bytes: usize,
     /// The last bound written, where the next range begins. A truncated frame's closing fingerprint
@@ -84,7 +84,10 @@ impl Frame {
         } else {
             self.split_by_edges(set, lower, upper)?;
         }
-        self.split_bytes += self.writer.len() - start;
+        // An id list settles its range, so the peer has nothing to follow up on.
+        if count > LIST_ITEMS_MAX {
+            self.split_bytes += self.writer.len() - start;
+        }
         if self.writer.len() > self.usable_bytes || self.split_bytes > self.split_bytes_max {
             self.writer.roll_back(before);
             return Ok(false);

@@ -156,3 +156,17 @@ fn truncated_frame_never_has_empty_set_fingerprint() {
         message = next;
     }
 }
+
+/// The client's second request is truncated. The response to it consists of id lists, which need
+/// no follow-up, so it may fill the responder's whole frame.
+#[test]
+fn scattered_differences_take_no_more_rounds_than_with_the_reference_responder() {
+    let server: Vec<SetItem> = (0..100_000).map(|index| numbered_item(index, index)).collect();
+    let client: Vec<SetItem> =
+        server.iter().filter(|item| item.timestamp % 100 != 0).copied().collect();
+    let mut initiator = ReferencePeer::new(&client, 60_000);
+    let reference = session(&mut initiator, &ReferencePeer::new(&server, 500_000));
+    let ours = session(&mut initiator, &ZeolitePeer::new(&server, 500_000));
+    assert_exact(&ours, &client, &server, "1 % scattered");
+    assert!(ours.rounds() <= reference.rounds(), "{} rounds", ours.rounds());
+}
