@@ -146,6 +146,26 @@ fn event_with_flipped_bit_is_skipped_and_reported() {
     assert!(check.stdout.contains("event 1: its checksum is wrong"), "{}", check.stdout);
 }
 
+#[test]
+fn request_to_vanish_skips_a_corrupt_record_and_removes_the_other_events() {
+    let dir = test_dir();
+    let mut factory = Factory::unsigned(8);
+    let notes = ["older", "corrupt me", "newer"].into_iter().zip(TIME..);
+    let notes: Vec<_> = notes.map(|(text, time)| factory.note(0, time, text)).collect();
+    dir.write_lines("notes", &notes);
+    dir.ok("import --no-verify notes --db store");
+    // Without tags, the content directly follows the length of the tag section.
+    let mut file = DataFile::of(&dir, "store");
+    let content = file.0.windows(10).position(|bytes| bytes == b"corrupt me").expect("a record");
+    file.0[content - 1] = u8::MAX;
+    file.write(&dir, "store");
+
+    let request = factory.draft(0).kind(62).at(TIME + 9).tag(&["relay", "ALL_RELAYS"]).build();
+    dir.write_lines("request", std::slice::from_ref(&request));
+    dir.ok("import --no-verify request --db store");
+    assert_eq!(dir.run("export --db store").json_lines(), [request]);
+}
+
 /// Whether a query returns either all events or `CLOSED`, rather than a partial result and `EOSE`.
 fn returns_all_or_fails(relay: &RelayProcess) -> bool {
     let mut client = relay.client();

@@ -73,7 +73,9 @@ fn remove_vanished(
         return Ok(());
     }
     Step::Lookup.count(1);
-    let Some(stored) = snapshot.get_including_vanished(seq)? else { return Ok(()) };
+    // A corrupt event must not keep the author's other events from being removed.
+    let stored = snapshot.unless_damaged(snapshot.get_including_vanished(seq))?;
+    let Some(stored) = stored else { return Ok(()) };
     if is_vanished(&[vanish], stored.event, &snapshot.inner.own_urls) {
         draft.remove_stored(seq, stored.event, RemovalCause::Vanished);
     } else if stored.event.kind() == Kind::GIFT_WRAP {
