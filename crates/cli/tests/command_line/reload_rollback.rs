@@ -100,9 +100,12 @@ fn broken_file_is_found_before_connections_are_suspended() {
         }
         fs::rename(dir.path("away"), dir.path(name)).unwrap();
     }
-    fs::create_dir(dir.path(TOMBSTONES)).unwrap();
-    for command in ["reload", "upgrade"] {
-        assert!(!fixture.check_fails(command, TOMBSTONES), "{command}");
+    for name in [TOMBSTONES, "db/cluster-removals.jsonl"] {
+        fs::create_dir(dir.path(name)).unwrap();
+        for command in ["reload", "upgrade"] {
+            assert!(!fixture.check_fails(command, name), "{command}, {name}");
+        }
+        fs::remove_dir(dir.path(name)).unwrap();
     }
 }
 

@@ -132,6 +132,11 @@ impl LineLog {
     }
 }
 
+/// The error message for a cluster log that cannot be read.
+pub(super) fn unreadable_message(path: &Path) -> String {
+    format!("cannot read {}; if it is removed, other nodes restore it", path.display())
+}
+
 /// Visits the complete lines in the `bytes_max` bytes at `start`, and returns their end offset.
 fn read(path: &Path, start: u64, bytes_max: u64, mut visit: impl FnMut(&str)) -> io::Result<u64> {
     let mut file = match File::open(path) {

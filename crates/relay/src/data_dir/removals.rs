@@ -24,7 +24,7 @@ use zeolite_cluster::limits::CLOCK_SKEW_S_MAX;
 use zeolite_proto::{EventId, EventRef, Kind, PubKey, Timestamp};
 
 use super::invitations::ledger::AsString;
-use super::line_log::{Flush, LineLog};
+use super::line_log::{self, Flush, LineLog};
 
 const FILE: &str = "cluster-removals.jsonl";
 
@@ -183,15 +183,21 @@ impl RemovalLog {
             }
             Ok(file)
         });
-        let file = open.with_context(|| {
-            format!("cannot read {}; if it is removed, other nodes restore it", path.display())
-        })?;
+        let file = open.with_context(|| line_log::unreadable_message(&path))?;
         Ok(Self {
             file,
             marks: RwLock::new(marks),
             unsaved: Mutex::default(),
             is_failing: false.into(),
         })
+    }
+
+    /// Fails if the file is unreadable. Unlike [`Self::open`], this never truncates it, so it is safe
+    /// while a running node appends.
+    pub(crate) fn check(dir: &Path) -> anyhow::Result<()> {
+        let path = dir.join(FILE);
+        LineLog::open(&path, |_| {}).with_context(|| line_log::unreadable_message(&path))?;
+        Ok(())
     }
 
     /// An order-independent hash, equal on nodes that have the same removal state.

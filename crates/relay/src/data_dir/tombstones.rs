@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use zeolite_proto::{Address, EventId, Kind, PubKey, Timestamp};
 use zeolite_store::Tombstone;
 
-use super::line_log::{Flush, LineLog};
+use super::line_log::{self, Flush, LineLog};
 
 const FILE: &str = "cluster-tombstones.jsonl";
 
@@ -45,9 +45,7 @@ impl TombstoneLog {
         let hasher = RandomState::new();
         let mut lines = HashSet::new();
         let file = LineLog::open(&path, |line| _ = lines.insert(hasher.hash_one(line)));
-        let file = file.with_context(|| {
-            format!("cannot read {}; if it is removed, other nodes restore it", path.display())
-        })?;
+        let file = file.with_context(|| line_log::unreadable_message(&path))?;
         Ok(Self { file, hasher, lines: Mutex::new(lines) })
     }
 

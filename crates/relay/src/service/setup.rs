@@ -12,6 +12,7 @@ use crate::cluster::{Identity, check_servers};
 use crate::config::{Config, Resolved};
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::relay_key;
+use crate::data_dir::removals::RemovalLog;
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::http::tls::Certificate;
 use crate::ingest::plugin::probe_plugin;
@@ -59,6 +60,7 @@ pub(super) fn check_state_files(config: &Config) -> anyhow::Result<()> {
     }
     if config.cluster.is_on() {
         TombstoneLog::open(&config.db)?;
+        RemovalLog::check(&config.db)?;
     }
     Ok(())
 }
