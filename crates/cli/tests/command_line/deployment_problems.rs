@@ -85,11 +85,26 @@ fn missing_upgrade_headers_and_wrong_auth_urls_are_reported_unless_from_one_clie
 }
 
 #[test]
+fn one_client_without_upgrade_headers_is_not_reported_even_before_the_first_success() {
+    let dir = test_dir();
+    let relay = serve_behind_proxy(&dir);
+    (0..20).for_each(|_| handshake(&relay, FORWARDED_HEADER));
+    // This problem is evaluated after the proxy's, so it shows that the handshakes were judged.
+    for client in 1..=3 {
+        proxied_handshake(&relay, "/inbox HTTP/1.1", client);
+    }
+    await_problems(&dir, &["path_not_listed"]);
+
+    (1..=2).for_each(|client| handshake(&relay, &format!("X-Forwarded-For: 192.0.2.{client}\r\n")));
+    await_problems(&dir, &["proxy_drops_upgrade", "path_not_listed"]);
+}
+
+#[test]
 fn proxy_that_speaks_http_1_0_is_reported_until_a_client_connects() {
     let dir = test_dir();
     let relay = serve_behind_proxy(&dir);
-    for client in 1..=3 {
-        let response = proxied_handshake(&relay, "/ HTTP/1.0", client);
+    for _ in 0..3 {
+        let response = proxied_handshake(&relay, "/ HTTP/1.0", 1);
         assert!(response.contains(" 400 "), "{response}");
     }
     await_problems(&dir, &["proxy_drops_upgrade"]);

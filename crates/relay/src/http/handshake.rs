@@ -67,7 +67,10 @@ impl Handshake {
                 lockouts.unlisted_paths.on_failure(visitor, cause, attempts_min);
             }
             Failure::NoUpgrade | Failure::Http10 if self.may_be_proxy => {
-                let counts_retries = is_hidden || !lockouts.upgrade.has_succeeded();
+                // Any client can omit a header, but the proxy chooses the HTTP version.
+                let is_proxy_fault =
+                    matches!(failure, Failure::Http10) && !lockouts.upgrade.has_succeeded();
+                let counts_retries = is_hidden || is_proxy_fault;
                 let attempt = counts_retries.then(random_bytes::<8>);
                 let cause = format!("{cause}, from the proxy {peer}");
                 lockouts.upgrade.on_failure((client, attempt), peer, cause);
