@@ -45,8 +45,8 @@ conditions! {
         "Check the disk and the kernel log. If a page is corrupt, stop the relay and run `repair`.";
     /// Corrupt records are being left out of query results.
     CorruptRecords: Error = "corrupt_records",
-        "Run `check`, then stop the relay and run `repair`. Restoring a backup also works, but \
-         loses the events stored since then.";
+        "Run `check`, then `repair` the store as `docs/backup.md` describes. Swapping in a backup \
+         instead loses newer events, and lets back in anyone banned or removed since then.";
     /// Events are evicted because the disk is full before the size limit is reached.
     DiskPressure: Error = "disk_pressure",
         "Remove other files from the disk, or enlarge it. Evicting or deleting events does not \
@@ -156,17 +156,19 @@ conditions! {
         "Check that the mirror is meant to publish these events.";
     /// This cluster node is catching up or is cut off, and `/health` answers 503.
     NodeNotReady: Error = "node_not_ready",
-        "Wait for the node to catch up. If it does not, check its connection to NATS and to the \
-         other nodes.";
+        "Wait for the node to catch up. If it does not, look up the cause in \
+         `docs/troubleshooting.md`.";
     /// Other cluster nodes do not respond.
     NodesUnreachable: Error = "nodes_unreachable",
-        "Start those nodes or repair the network. Remove retired nodes from `cluster.nodes`.";
+        "Start those nodes, repair the network, or correct the setting that the cause names. Remove \
+         retired nodes from `cluster.nodes` on every node.";
     /// A NATS server is down, so the stream has fewer replicas than it should.
     NatsServerLost: Warning = "nats_server_lost",
         "Restart or replace that server before another one fails; see `docs/cluster-nats.md`.";
     /// Cluster nodes hold different events.
     NodesDiffer: Warning = "nodes_differ",
-        "Give all nodes the same release and `relay.urls`. The log names an event that differs.";
+        "Give all nodes the same release and `relay.urls`. If the event that differs is forged, \
+         remove it with `admin banevent`.";
 }
 
 const _: () = assert!(Condition::ALL.len() <= u64::BITS as usize);
