@@ -87,6 +87,10 @@ impl Machine {
     /// Makes the directory `disk` a disk of this size, for the processes that have `LIFE_SMALL_DISK` set.
     pub(super) fn create_disk(&mut self, bytes: u64) {
         fs::create_dir(self.dir.path("disk")).expect("a directory can be made");
+        self.resize_disk(bytes);
+    }
+
+    pub(super) fn resize_disk(&mut self, bytes: u64) {
         self.disk_bytes = bytes;
         let blocks = (bytes / BLOCK_BYTES).to_ne_bytes();
         self.state.write_all_at(&blocks, DISK_BLOCKS_OFFSET).expect("the state can be written");

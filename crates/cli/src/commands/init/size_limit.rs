@@ -10,6 +10,11 @@ const GIB: u64 = 1 << 30;
 /// Half of the default `store.map_bytes`.
 const BYTES_MAX: u64 = 512 * GIB;
 
+/// The limit is 1/N of the available space, so that the daily job in `docs/backup.md` fits on the same
+/// disk. It needs four times the store's file: the file, the last backup, the new one, and as much again
+/// as headroom. The file can reach 1.25 times the limit, and the rest is for the search index.
+const DISK_SHARE_DIVISOR: u64 = 6;
+
 /// Free space to assume if the file system doesn't report it.
 const ASSUMED_FREE_BYTES: u64 = 2 * GIB;
 
@@ -19,14 +24,13 @@ pub(super) fn for_store(db: &Path) -> String {
     choose_limit(free, db.join(DATA_FILE).metadata().map_or(0, |file| file.len()))
 }
 
-/// Uses half of the available space, leaving the rest for the search index, free pages and exempt
-/// events. The limit stays above the store's current size, so that the new configuration evicts
-/// nothing. The 25 % margin is for index keys, which can be charged more than their size on disk.
+/// The limit stays above the store's current size, so that the new configuration evicts nothing. The
+/// 25 % margin is for index keys, which can be charged more than their size on disk.
 fn choose_limit(free_bytes: u64, stored_bytes: u64) -> String {
-    let half = (free_bytes.saturating_add(stored_bytes) / 2).min(BYTES_MAX);
+    let share = (free_bytes.saturating_add(stored_bytes) / DISK_SHARE_DIVISOR).min(BYTES_MAX);
     let least = (stored_bytes + stored_bytes / 4).clamp(MIB, 2 * BYTES_MAX);
-    let (unit, name) = if half >= 10 * GIB { (GIB, "GiB") } else { (MIB, "MiB") };
-    format!("{} {name}", (half / unit).max(least.div_ceil(unit)))
+    let (unit, name) = if share >= 10 * GIB { (GIB, "GiB") } else { (MIB, "MiB") };
+    format!("{} {name}", (share / unit).max(least.div_ceil(unit)))
 }
 
 #[cfg(test)]
@@ -34,12 +38,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limit_is_half_of_available_space_but_above_store_size() {
+    fn limit_is_a_sixth_of_available_space_but_above_store_size() {
         for (free, stored, expected) in [
             (0, 0, "1 MiB"),
-            (3 * GIB, 0, "1536 MiB"),
-            (81 * GIB, 0, "40 GiB"),
-            (70 * GIB, 10 * GIB, "40 GiB"),
+            (3 * GIB, 0, "512 MiB"),
+            (81 * GIB, 0, "13 GiB"),
+            (70 * GIB, 10 * GIB, "13 GiB"),
             (20 * GIB, 60 * GIB, "75 GiB"),
             (u64::MAX, 0, "512 GiB"),
         ] {

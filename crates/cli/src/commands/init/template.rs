@@ -116,8 +116,8 @@ fn store_section(purpose: RelayPurpose, deployment: &Deployment, owner: &Value) 
     format!(
         r#"[store]
 # Size limit: above it, the oldest events are evicted. If it is not set, all events are kept.
-# This value leaves space on your disk for the search index, profiles and lists, but not for
-# backups. To keep daily backups on the same disk, use a quarter of it; see docs/backup.md.
+# This value leaves space on your disk for the search index and daily backups (docs/backup.md).
+# If your backups go to another disk, you can triple it.
 # Before you set or lower it on a running relay, preview the effect with `retention --dry-run`.
 {comment_sign}events_bytes_max = {size_limit}
 

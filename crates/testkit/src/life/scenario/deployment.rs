@@ -16,7 +16,7 @@ use crate::life::machine::{Binaries, Machine, send_signal};
 use crate::life::setup::Purpose;
 use crate::{CommandOutput, RelayEndpoint, RelayProcess, WsClient, free_port};
 
-/// Roughly the smallest disk that fits `init`'s size limit, the store's reserve and a search index.
+/// Roughly the smallest disk that fits a size limit of half its size, the store's reserve and a search index.
 const DISK_BYTES: u64 = 16 << 20;
 
 pub(super) const CONFIG: &str = "relay.toml";
@@ -103,7 +103,11 @@ impl Deployment {
         if let Some(url) = upstream_url.as_ref().filter(|_| purpose == Purpose::Personal) {
             line += &format!(" --from {url}");
         }
+        // `init` leaves space for backups, which the simulation doesn't make. A larger disk gives the
+        // tripled limit that the manual allows without them, which is the tighter case.
+        self.machine.resize_disk(3 * DISK_BYTES);
         self.run_ok(&line);
+        self.machine.resize_disk(DISK_BYTES);
 
         let mut config = self.read_config();
         if purpose == Purpose::Personal {
