@@ -109,8 +109,8 @@ true, grouped by author, oldest first.
 
 --salvage reads a corrupt store without using its indexes, and exports every event with a valid
 checksum and id. If the event log itself is corrupt, deleted events that were not yet
-overwritten may reappear. To build a new store instead, use `zeolite-relay repair`, which also
-keeps members, bans and the relay's key.";
+overwritten may reappear. Missing events cause a warning, but the exit code is still 0. To build a
+new store instead, use `zeolite-relay repair`, which also keeps members, bans and the relay's key.";
 
 pub(super) const REPAIR_HELP: &str = "\
 Stop the relay first. The corrupt store is never modified. OUT receives every event with a valid

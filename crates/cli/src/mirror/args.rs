@@ -32,7 +32,7 @@ pub struct MirrorCli {
     /// file
     #[arg(long, value_name = "DIR")]
     pub db: Option<String>,
-    /// Copy into this relay instead of a local store
+    /// Copy into this relay instead of a local store. With a key, this includes members-only events
     #[arg(long, value_name = "URL", value_parser = RelayAddress::read)]
     pub into: Option<RelayAddress>,
     /// Exit once both sides are in sync, instead of staying connected to stream new events
