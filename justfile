@@ -14,15 +14,15 @@ serve:
     cargo run --release
 
 # Benchmark syncs between zeolite and strfry
-bench-sync *ARGS: build-programs
+bench-sync *ARGS: find-strfry build-programs
     target/release/zeolite-bench sync {{ARGS}}
 
 # The same with a busy source on a slow link
-bench-sync-slow *ARGS: build-programs
+bench-sync-slow *ARGS: find-strfry build-programs
     target/release/zeolite-bench sync --round-trip-ms 100 --mbit-per-s 20 --realistic {{ARGS}}
 
 # Run all benchmarks briefly, or one in full
-bench *ARGS: build-programs
+bench *ARGS: find-strfry build-programs
     target/release/zeolite-bench run {{ARGS}}
 
 # Compare two results directories
@@ -30,7 +30,7 @@ bench-cmp OLD NEW: build-programs
     target/release/zeolite-bench cmp {{OLD}} {{NEW}}
 
 # Remeasure the published results (takes hours)
-figures *ARGS: build-programs
+figures *ARGS: find-strfry build-programs
     target/release/zeolite-bench figures {{ARGS}}
 
 # Run a local three-node cluster
@@ -207,7 +207,7 @@ bench-part NAME *ARGS:
 
 # Benchmark the collector: events found, bytes transferred, time compared with strfry, a restart, its verdicts and 10 kills (about 5 minutes)
 [private]
-bench-collect *ARGS: build-programs
+bench-collect *ARGS: find-strfry build-programs
     target/release/zeolite-bench collect {{ARGS}}
 
 # Measure clients' OK and delivery latency, both idle and while the relay collects from 4 others (about a minute)
@@ -222,7 +222,7 @@ bench-members *ARGS: build-programs
 
 # Benchmark a store that is five times larger than memory, on the disk that holds DIR (about 15 minutes for each relay); needs the right to create cgroups
 [private]
-bench-disk DIR *ARGS: build-programs
+bench-disk DIR *ARGS: find-strfry build-programs
     target/release/zeolite-bench run disk disk-apps --out {{quote(DIR)}}/zeolite-bench-$(date +%s) {{ARGS}}
 
 # Write ten million events to a relay with disk space for half of them and 2 GB of memory, to see what grows over time
@@ -286,6 +286,11 @@ freeze-store FORMAT PROGRAMS:
 
 # Used by other recipes
 # ---------------------
+
+# Warn if strfry is absent, before the long build
+[private]
+find-strfry:
+    @bench-harness/find-strfry.sh
 
 # Build all binaries. The first command reuses the build of `cargo run --release`; the second reuses as much as its features allow
 [private]

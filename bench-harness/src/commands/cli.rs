@@ -31,8 +31,8 @@ Exit codes: 0 done (the report names error rows), 1 failed or `sync` has an erro
 
 const SYNC_EXAMPLES: &str = "\
 Examples:
-  zeolite-bench sync                                     100,000 events, under 3 minutes
-  zeolite-bench sync 1000000                             a million, about 20 minutes with strfry
+  zeolite-bench sync                                     100,000 events, about 4 minutes
+  zeolite-bench sync 1000000                             a million, about 40 minutes with strfry
   zeolite-bench sync 1000000 --corpus classic-v2         small events, none of which deletes others
   zeolite-bench sync --corpus dump.jsonl.zst             real events, such as a relay's export
   zeolite-bench sync --direction up                      the source runs the command
@@ -60,7 +60,7 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Let relays mirror each other, in all pairs: by NIP-77, by paged REQ, and in the default mode
+    /// Let relays mirror each other, in all pairs: by NIP-77 and by REQ
     Sync(SyncArgs),
     /// Collect one user's follows from 20 relays, compare with strfry, and test crash recovery
     Collect(CollectArgs),

@@ -59,14 +59,14 @@ pub(crate) fn run_sync_with_setup(
     }
     let scenarios = scenario::load(&[])?;
     let mut names = vec!["sync".to_owned()];
-    // Without sync options, measure every mechanism. Link options don't count with `--realistic`.
+    // Without sync options, also measure `REQ`. Link options don't count with `--realistic`.
     let mut experiment = args.options.clone();
     if setup.realistic {
         experiment.round_trip_ms = None;
         experiment.mbit_per_s = None;
     }
     if !setup.has_mechanism_flag && experiment == SyncOptions::default() {
-        names.extend(["sync-paged", "sync-auto"].map(str::to_owned));
+        names.push("sync-paged".to_owned());
     }
     let out = schedule::run(&scenarios, &names, Some(args.events), &setup, &args.common)?;
     let code = write_report(&out, &scenarios)?;

@@ -24,6 +24,8 @@ const DISK_JOB_ESTIMATE_S: u64 = 18;
 const GROWTH_S_PER_100_000: u64 = 13;
 const SYNC_S_PER_100_000: u64 = 20;
 
+const NO_SYNC_COMMAND: &str = "unsupported: no sync command for this method";
+
 /// Runs the scenarios and scenario sets in `names`, and returns the results directory.
 pub(crate) fn run(
     scenarios: &[Scenario],
@@ -42,7 +44,10 @@ pub(crate) fn run(
     let (measurements, unsupported) = plan(scenarios, names, &engines, rounds, asked);
     skipped.extend(unsupported);
     for Skipped { name, reason } in &skipped {
-        eprintln!("Without {name}: {reason}");
+        // Few relays have a command for every method, so only the report lists those pairs.
+        if reason != NO_SYNC_COMMAND || measurements.is_empty() {
+            eprintln!("Without {name}: {reason}");
+        }
     }
     ensure!(!measurements.is_empty(), "no installed relay can run these scenarios");
     let seconds = measurements.iter().map(|measurement| {
@@ -169,7 +174,7 @@ fn plan<'a>(
                             let pair = [source.name(), sink.name()].join(" → ");
                             match sync_setup(scenario, asked, source, sink) {
                                 Some(setup) => add(sink, Task::SyncFrom(source, setup)),
-                                None => skip(&pair, "unsupported: no sync command for this method"),
+                                None => skip(&pair, NO_SYNC_COMMAND),
                             }
                         }
                     }
@@ -194,10 +199,9 @@ fn sync_setup(
 ) -> Option<SyncSetup> {
     let preferred = scenario.mechanism.unwrap_or(asked.options.mechanism);
     let mechanisms = [preferred].into_iter().chain(scenario.fallback_mechanism);
-    let mut options =
-        mechanisms.map(|mechanism| SyncOptions { mechanism, ..asked.options.clone() });
-    let options = options.find(|options| sync::is_supported(options, source, sink))?;
-    Some(SyncSetup { options, ..asked.clone() })
+    let options = mechanisms.map(|mechanism| SyncOptions { mechanism, ..asked.options.clone() });
+    let mut setups = options.map(|options| SyncSetup { options, ..asked.clone() });
+    setups.find(|setup| sync::supports_setup(setup, source, sink))
 }
 
 impl<'a> Measurement<'a> {

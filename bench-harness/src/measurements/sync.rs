@@ -18,7 +18,7 @@ use crate::data::results::Usage;
 use crate::data::scenario::Scenario;
 use crate::testbed::bench::Bench;
 use crate::testbed::corpus::{Corpus, Ids, Part, WHOLE, export_ids};
-use crate::testbed::engine::Installed;
+use crate::testbed::engine::{Installed, strfry};
 use crate::testbed::idle_wait::IngestCost;
 use crate::testbed::instance::Instance;
 use crate::testbed::line::Line;
@@ -31,11 +31,14 @@ const REPEAT_SUFFIX: &str = ", repeat";
 /// Name of the engine file overrides that restore the relay's default limits.
 const STOCK_LIMITS: &str = "sync:stock";
 
+/// Name of the overrides for the serving relay when no emulated link is in between.
+const LOOPBACK: &str = "sync:loopback";
+
 /// Direct messages and gift wraps, which a relay may withhold from an unauthenticated client.
 const PRIVATE_KINDS: [u16; 2] = [4, 1059];
 
-/// A sink other than zeolite may lose one in this many events and still pass, since the effect on
-/// its time is below run-to-run noise.
+/// Unless zeolite runs the command or receives the events, one in this many may be lost, since the
+/// effect on the time is below run-to-run noise.
 const TOLERATED_LOSS_ONE_IN: u64 = 100;
 
 /// Maximum number of missing event ids to list in a warning.
@@ -84,9 +87,16 @@ fn order_by_role<T>(direction: Direction, first: T, second: T) -> (T, T) {
 }
 
 pub fn is_supported(options: &SyncOptions, source: &Installed, sink: &Installed) -> bool {
+    supports_setup(&SyncSetup { options: options.clone(), ..SyncSetup::default() }, source, sink)
+}
+
+pub(crate) fn supports_setup(setup: &SyncSetup, source: &Installed, sink: &Installed) -> bool {
+    let options = &setup.options;
     let (local, remote) = order_by_role(options.direction, source, sink);
-    local.engine.sync_command(options.mechanism).is_some()
-        && remote.engine.can_serve(options.mechanism)
+    let Some(command) = local.engine.sync_command(options.mechanism) else { return false };
+    // A pipeline downloads with a single `REQ`, which stock limits would cut short.
+    let allows_pipeline = options.direction == Direction::Down && !setup.realistic;
+    (command.pipeline().is_none() || allows_pipeline) && remote.engine.can_serve(options.mechanism)
 }
 
 pub fn run<'a>(
@@ -122,6 +132,9 @@ pub(crate) fn measure<'a>(
     }
     let (_, remote) = order_by_role(options.direction, &source.instance, &sink.instance);
     let line = options.line().map(|speed| Line::start(remote.address(), speed)).transpose()?;
+    if line.is_none() {
+        remote.configure_for(LOOPBACK)?;
+    }
     bench.say(format!("{}: {name} -> {}", scenario.name, sink.instance.installed.name()));
 
     let mut pair = SyncPair { scenario, setup, source, sink, line };
@@ -162,6 +175,15 @@ pub(crate) fn split_case(case: &str) -> (&str, &str) {
     case.split_at(case.trim_end_matches(REPEAT_SUFFIX).len())
 }
 
+/// Returns the suffix that names a row's direction in a table. A download has none.
+pub(crate) fn direction_suffix(report: &Report) -> &'static str {
+    match report.params.get("direction").and_then(|direction| direction.as_str()) {
+        Some("up") => ", upload",
+        Some("both") => ", two-way",
+        _ => "",
+    }
+}
+
 /// Returns the ids of the private events that the relay hides from unauthenticated clients.
 fn hidden_private_ids(instance: &Instance<'_>, corpus: &Corpus) -> anyhow::Result<Ids> {
     let mut private = Vec::new();
@@ -194,7 +216,8 @@ impl SyncPair<'_> {
     /// Starts the remote relay, syncs once, stops the relay and checks the stores.
     fn sync(&mut self, bench: &Bench<'_>) -> anyhow::Result<(Report, Option<Usage>)> {
         let direction = self.setup.options.direction;
-        let (_, remote) = order_by_role(direction, &self.source.instance, &self.sink.instance);
+        let (local, remote) = order_by_role(direction, &self.source.instance, &self.sink.instance);
+        let is_run_by_zeolite = local.installed.engine.is_zeolite();
         let lock = bench.lock_store(remote)?;
         let relay = remote.start()?;
         let traffic_before = self.line.as_ref().map(Line::traffic);
@@ -208,12 +231,13 @@ impl SyncPair<'_> {
         relay.stop();
         if !new.is_empty() && direction != Direction::Up {
             Rc::make_mut(&mut self.source.offered).extend(&new);
+            Rc::make_mut(&mut self.source.accepted).extend(&new);
             Rc::make_mut(&mut self.sink.accepted).extend(&new);
         }
 
-        let mut transfer = Transfer::between(&self.source, &self.sink)?;
+        let mut transfer = Transfer::between(&self.source, &self.sink, is_run_by_zeolite)?;
         if direction == Direction::Both {
-            transfer.add(Transfer::between(&self.sink, &self.source)?);
+            transfer.add(Transfer::between(&self.sink, &self.source, is_run_by_zeolite)?);
         }
         let read_bytes = served.read_bytes(0, u64::MAX);
         let served = served.usage(0, u64::MAX).unwrap_or_default();
@@ -244,10 +268,12 @@ impl SyncPair<'_> {
         let start = Instant::now();
         let mut command = local.sync(options.mechanism, &url, &options.direction_name(), &[])?;
         let timeout = Duration::from_secs(self.scenario.timeout_s);
-        let mut stall =
-            StallDetector::new(vec![command.id(), relay_pid], self.line.as_ref(), timeout);
-        command.finish_with_watchdog(start, timeout, || {
+        let mut pids = command.pipeline_ids();
+        pids.push(relay_pid);
+        let mut stall = StallDetector::new(pids, self.line.as_ref(), timeout);
+        command.finish_with_watchdog(start, timeout, |download_log| {
             served.add(relay_pid);
+            strfry::check_download(download_log)?;
             stall.check()
         })
     }
@@ -258,18 +284,24 @@ impl SyncPair<'_> {
 struct Transfer {
     offered: u64,
     arrived: u64,
-    /// Events that did not arrive, even though the receiver's import command accepts them.
+    /// Events that did not arrive, even though both relays keep them when importing the corpus.
     lost: Vec<u128>,
     /// Whether more events were lost than the tolerance allows.
     is_failed: bool,
 }
 
 impl Transfer {
-    fn between(from: &SyncSide<'_>, to: &SyncSide<'_>) -> anyhow::Result<Self> {
+    fn between(
+        from: &SyncSide<'_>,
+        to: &SyncSide<'_>,
+        is_run_by_zeolite: bool,
+    ) -> anyhow::Result<Self> {
         let after = export_ids(&to.instance)?;
-        let is_zeolite = to.instance.installed.engine.is_zeolite();
-        let tolerance = if is_zeolite { LossTolerance::None } else { LossTolerance::Small };
-        Ok(Self::count(&from.offered, &to.before, &after, &to.accepted).check_loss(tolerance))
+        let is_strict = is_run_by_zeolite || to.instance.installed.engine.is_zeolite();
+        let tolerance = if is_strict { LossTolerance::None } else { LossTolerance::Small };
+        // In a two-way sync, the sender may first receive a request to delete what it offered.
+        let kept_by_both = &*from.accepted & &*to.accepted;
+        Ok(Self::count(&from.offered, &to.before, &after, &kept_by_both).check_loss(tolerance))
     }
 
     fn count(offered: &Ids, before: &Ids, after: &Ids, accepted: &Ids) -> Self {

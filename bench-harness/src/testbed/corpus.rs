@@ -9,7 +9,7 @@ use std::process::Stdio;
 
 use anyhow::Context;
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use zeolite_loadgen::corpus::{EffectiveBuilder, Fate, Manifest, Stored};
 
 use super::engine::STRFRY;
@@ -39,6 +39,17 @@ struct Event<'a> {
     kind: u16,
 }
 
+/// Returns the time in an event's `expiration` tag (NIP-40).
+fn expiration(line: &str) -> anyhow::Result<Option<u64>> {
+    // Parsing the tags of every event would slow down each import.
+    if !line.contains(r#"["expiration","#) {
+        return Ok(None);
+    }
+    let event: Value = serde_json::from_str(line)?;
+    let tag = event["tags"].as_array().into_iter().flatten().find(|tag| tag[0] == "expiration");
+    Ok(tag.and_then(|tag| tag[1].as_str()?.parse().ok()))
+}
+
 impl Corpus {
     pub(crate) fn open(path: PathBuf) -> anyhow::Result<Self> {
         let manifest = Manifest::beside(&path)?;
@@ -60,15 +71,15 @@ impl Corpus {
     /// them and then delete them during the measurement.
     pub(crate) fn write_part(&self, part: &Part, to: &Path) -> anyhow::Result<()> {
         let part = self.lines(part)?;
+        // The checks judge expiry by the same time.
+        let now = Manifest::beside(&self.path)?.effective.now;
         let lines = BufReader::with_capacity(1 << 20, File::open(&self.path)?).lines();
         let mut output = BufWriter::with_capacity(1 << 20, File::create(to)?);
         for line in lines.take(part.end).skip(part.start) {
             let line = line?;
             let kind = serde_json::from_str::<Event<'_>>(&line)?.kind;
-            // Unexpired generated events expire after 2100, so their timestamp starts with 4.
-            let expires = line.split_once(r#""expiration",""#).map(|(_, time)| time);
-            if !(20_000..30_000).contains(&kind) && expires.is_none_or(|time| time.starts_with('4'))
-            {
+            let is_expired = expiration(&line)?.is_some_and(|time| time <= now);
+            if !(20_000..30_000).contains(&kind) && !is_expired {
                 writeln!(output, "{line}")?;
             }
         }

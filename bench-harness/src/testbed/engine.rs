@@ -94,6 +94,14 @@ pub struct SyncCommand {
     pub command: Vec<String>,
 }
 
+impl SyncCommand {
+    /// Splits a command of the form `DOWNLOAD | IMPORT` into its two halves.
+    pub(crate) fn pipeline(&self) -> Option<(&[String], &[String])> {
+        let at = self.command.iter().position(|word| word == "|")?;
+        Some((&self.command[..at], &self.command[at + 1..]))
+    }
+}
+
 impl Engine {
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let engine: Self = toml::from_str(text)?;
@@ -198,7 +206,8 @@ impl Installed {
     }
 }
 
-/// Locates the binaries of the engines in `names`. Uninstalled engines are returned as skipped.
+/// Locates the binaries of the engines in `names`. Uninstalled engines are returned as skipped,
+/// but a `$NAME_BIN` that names no file is an error.
 pub fn select(
     engines: Vec<Engine>,
     names: &[String],
@@ -209,6 +218,10 @@ pub fn select(
     }
     let (mut found, mut skipped) = (Vec::new(), Vec::new());
     for mut engine in engines.into_iter().filter(|engine| names.contains(&engine.name)) {
+        let sync_programs = engine.sync.iter().filter_map(|sync| sync.program.as_ref());
+        for program in sync_programs.chain([&engine.program]) {
+            program_from_env(program).map_err(anyhow::Error::msg)?;
+        }
         match find_program(&engine.program) {
             Ok(program) => {
                 strfry::adapt(&mut engine, &program)?;
@@ -226,15 +239,27 @@ pub fn select(
     Ok((found, skipped))
 }
 
+fn env_variable(program: &str) -> String {
+    program.to_uppercase().replace('-', "_") + "_BIN"
+}
+
+/// Returns the binary that `$NAME_BIN` points to, or `None` if the variable is not set.
+fn program_from_env(name: &str) -> Result<Option<PathBuf>, String> {
+    let variable = env_variable(name);
+    let Some(path) = env::var_os(&variable).filter(|path| !path.is_empty()) else {
+        return Ok(None);
+    };
+    // The path must be absolute, since relays run in their own working directories.
+    let absolute = std::path::absolute(&path).ok().filter(|path| path.is_file());
+    absolute.map(Some).ok_or_else(|| format!("{variable}={} is not a file", path.display()))
+}
+
 /// Finds a binary through `$NAME_BIN`, then next to the current executable, then on `PATH`.
 pub fn find_program(name: &str) -> Result<PathBuf, String> {
-    let variable = name.to_uppercase().replace('-', "_") + "_BIN";
-    if let Some(path) = env::var_os(&variable).filter(|path| !path.is_empty()) {
-        let path = Path::new(&path);
-        // The path must be absolute, since relays run in their own working directories.
-        let absolute = std::path::absolute(path).ok().filter(|path| path.is_file());
-        return absolute.ok_or_else(|| format!("{variable}={} is not a file", path.display()));
+    if let Some(path) = program_from_env(name)? {
+        return Ok(path);
     }
+    let variable = env_variable(name);
     let this_program = env::current_exe().ok();
     let beside = this_program.iter().filter_map(|program| program.parent()).map(Path::to_owned);
     let path = env::var_os("PATH").unwrap_or_default();

@@ -301,8 +301,16 @@ impl<'a> Instance<'a> {
             let program = find_program(program).map_err(anyhow::Error::msg)?;
             values.push(("bin", program.to_string_lossy().into_owned()));
         }
-        let command = [&sync.command, flags].concat();
-        self.spawn("sync command", &command, &values, Stdio::null(), Stdio::null())
+        let Some((download, import)) = sync.pipeline() else {
+            let command = [&sync.command, flags].concat();
+            return self.spawn("sync command", &command, &values, Stdio::null(), Stdio::null());
+        };
+        let (reader, writer) = io::pipe()?;
+        let download = [download, flags].concat();
+        let download = self.spawn("download", &download, &values, Stdio::null(), writer)?;
+        let mut import = self.spawn("import", import, &values, reader, Stdio::null())?;
+        import.producer = Some(Box::new(download));
+        Ok(import)
     }
 
     /// Expands the placeholders in `command` and starts it. `values` override the instance's own.

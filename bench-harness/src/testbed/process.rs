@@ -99,7 +99,14 @@ impl Launcher {
         while is_exec_pending(child.id()) {
             thread::yield_now();
         }
-        Ok(Process { name, child, stderr, launcher: self.clone(), first_client: None })
+        Ok(Process {
+            name,
+            child,
+            stderr,
+            launcher: self.clone(),
+            producer: None,
+            first_client: None,
+        })
     }
 }
 
@@ -122,6 +129,8 @@ pub struct Process {
     child: Child,
     stderr: PathBuf,
     launcher: Launcher,
+    /// The first half of a pipeline, whose output is this process's input.
+    pub(crate) producer: Option<Box<Process>>,
     /// The connection from the readiness check, held open while the relay runs.
     pub first_client: Option<TcpStream>,
 }
@@ -129,6 +138,11 @@ pub struct Process {
 impl Process {
     pub fn id(&self) -> u32 {
         self.child.id()
+    }
+
+    /// The ids of this process and of its producer.
+    pub(crate) fn pipeline_ids(&self) -> Vec<u32> {
+        self.producer.iter().map(|producer| producer.id()).chain([self.id()]).collect()
     }
 
     pub fn exit_status(&mut self) -> Option<ExitStatus> {
@@ -168,28 +182,46 @@ impl Process {
         timeout: Duration,
         mut sample: impl FnMut(),
     ) -> anyhow::Result<(f64, Usage)> {
-        self.finish_with_watchdog(start, timeout, || {
+        self.finish_with_watchdog(start, timeout, |_| {
             sample();
             Ok(())
         })
     }
 
-    /// Like [`Self::finish`], but gives up as soon as `check` fails.
+    /// Like [`Self::finish`], but gives up as soon as `check` fails. In a pipeline, `check` gets the
+    /// producer's last lines of stderr, both halves must succeed, and their usage is added up.
     pub(crate) fn finish_with_watchdog(
         &mut self,
         start: Instant,
         timeout: Duration,
-        mut check: impl FnMut() -> anyhow::Result<()>,
+        mut check: impl FnMut(&str) -> anyhow::Result<()>,
     ) -> anyhow::Result<(f64, Usage)> {
-        let (id, mut samples) = (self.id(), Samples::default());
+        let ids = self.pipeline_ids();
+        let mut samples = vec![Samples::default(); ids.len()];
         let stderr = self.stderr.clone();
+        let producer_stderr = self.producer.as_ref().map(|producer| producer.stderr.clone());
         let status = self.wait(timeout, || {
-            samples.add(id);
-            check().map_err(|error| anyhow!("{error:#}\n{}", last_lines(&stderr)))
+            for (samples, id) in samples.iter_mut().zip(&ids) {
+                samples.add(*id);
+            }
+            let log = producer_stderr.as_deref().map(last_lines).unwrap_or_default();
+            check(&log).map_err(|error| {
+                let logs = format!("{log}\n{}", last_lines(&stderr));
+                anyhow!("{error:#}\n{}", logs.trim_start())
+            })
         })?;
         let seconds = start.elapsed().as_secs_f64();
         ensure!(status.success(), "the {} failed: {status}\n{}", self.name, self.last_words());
-        Ok((seconds, samples.usage(0, u64::MAX).unwrap_or_default()))
+        if let Some(producer) = &mut self.producer {
+            let has_exited = producer.succeeds_within(SHUTDOWN_TIMEOUT)?;
+            ensure!(has_exited, "the {} exited before the {}", self.name, producer.name);
+        }
+        let mut total = Usage::default();
+        for usage in samples.iter().filter_map(|samples| samples.usage(0, u64::MAX)) {
+            total.cpu_s += usage.cpu_s;
+            total.anonymous_peak_bytes += usage.anonymous_peak_bytes;
+        }
+        Ok((seconds, total))
     }
 
     /// Waits for an untimed command that must succeed.

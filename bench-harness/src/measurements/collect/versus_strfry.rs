@@ -95,7 +95,7 @@ fn sync_sequentially(
     for (url, flags) in &commands {
         let mut sync = store.sync(Mechanism::Negentropy, url, "down", flags)?;
         let mut stall = StallDetector::new(vec![sync.id()], None, TIMEOUT);
-        sync.finish_with_watchdog(start, TIMEOUT, || stall.check())?;
+        sync.finish_with_watchdog(start, TIMEOUT, |_| stall.check())?;
     }
     Ok((commands.len(), start.elapsed().as_secs_f64()))
 }

@@ -2,7 +2,7 @@
 
 use crate::data::results::number;
 use crate::data::text_table::TextTable;
-use crate::measurements::sync::split_case;
+use crate::measurements::sync::{direction_suffix, split_case};
 use crate::reports::result_groups::Group;
 use crate::testbed::engine::STRFRY;
 
@@ -22,8 +22,7 @@ const COLUMNS: [(&str, &str, f64, usize); 9] = [
 /// Path of the missing-event count, which is absent if the sync was complete.
 const MISSING_EVENTS_METRIC: &str = "figures.lacking";
 
-pub(super) const LEGEND: &str =
-    "The ratio is a row's speed divided by the speed of strfry → strfry, if that was measured.";
+pub(super) const LEGEND: &str = "The ratio is a row's speed divided by the speed of the first strfry → strfry row, if there is one.";
 
 /// Builds the table, or returns `None` unless all results come from the sync scenarios.
 pub(super) fn table(groups: &[&Group<'_>]) -> Option<TextTable> {
@@ -40,8 +39,9 @@ pub(super) fn table(groups: &[&Group<'_>]) -> Option<TextTable> {
     groups.sort_by_key(|group| split_case(group.case).1);
     for group in &groups {
         let (source, pass) = split_case(group.case);
-        let mut cells =
-            vec![format!("{source} → {}", group.engine), format!("{}{pass}", method(group)?)];
+        let direction = direction_suffix(&group.rows.first()?.report);
+        let method = format!("{}{direction}{pass}", method(group)?);
+        let mut cells = vec![format!("{source} → {}", group.engine), method];
         if group.passed().next().is_none() {
             cells.push(format!("error: {}", group.failure().unwrap_or_default()));
         } else {
@@ -61,7 +61,7 @@ fn method(group: &Group<'_>) -> Option<&'static str> {
     let mechanism = group.rows.first()?.report.params.get("mechanism");
     match (group.scenario, mechanism.and_then(|name| name.as_str())) {
         ("sync-auto", _) | ("sync", Some("Auto")) => Some("default"),
-        ("sync-paged", _) | ("sync", Some("Paged")) => Some("paginated REQ"),
+        ("sync-paged", _) | ("sync", Some("Paged")) => Some("REQ"),
         ("sync", _) => Some("NIP-77"),
         _ => None,
     }

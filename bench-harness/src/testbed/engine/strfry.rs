@@ -5,6 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use anyhow::ensure;
+
 use super::{Engine, STRFRY};
 use crate::data::scenario;
 
@@ -12,12 +14,13 @@ use crate::data::scenario;
 const PRIVATE_KINDS_PROBE: &str =
     "db = \"./\"\nrelay {\nnofiles = 0\nauth { restrictedReadKinds = false }\n}\n";
 
-/// Removes the flags and scenarios that this release does not support.
+/// Removes the flags, commands and scenarios that this release does not support.
 pub(crate) fn adapt(engine: &mut Engine, program: &Path) -> anyhow::Result<()> {
     if engine.program != STRFRY {
         return Ok(());
     }
     if is_before_1_1(program)? {
+        engine.sync.retain(|sync| !sync.command.iter().any(|word| word == "download"));
         let syncs = engine.sync.iter_mut().map(|sync| &mut sync.command);
         let others =
             [&mut engine.command, &mut engine.import, &mut engine.export, &mut engine.compact];
@@ -31,6 +34,13 @@ pub(crate) fn adapt(engine: &mut Engine, program: &Path) -> anyhow::Result<()> {
             engine.unsupported.insert(scenario.name, reason.to_owned());
         }
     }
+    Ok(())
+}
+
+/// Fails if the `log` of `strfry download` shows a lost connection. The command would start over
+/// after each one, and never finish a download that outlasts the source's ping timeout.
+pub(crate) fn check_download(log: &str) -> anyhow::Result<()> {
+    ensure!(!log.contains("Disconnected from"), "the download lost its connection");
     Ok(())
 }
 
