@@ -11,6 +11,7 @@ mod microbenchmarks;
 mod page;
 mod plan;
 mod queries;
+mod ranges;
 mod readme;
 mod sections;
 mod subscribers;
@@ -46,7 +47,7 @@ Examples:
   zeolite-bench figures --only apps,connections             renew two sections
   zeolite-bench figures --only apps --stores results/stores keep the filled stores for the next run
   zeolite-bench figures --events 20000 --docs /tmp/trial    a trial with small stores
-  zeolite-bench figures --from results/DATE                 write the page again, without measuring
+  zeolite-bench figures --from results/DATE                 write the page from earlier results, or a trial's
   zeolite-bench figures --from results/DATE --retry         first repeat what has failed";
 
 #[derive(Args, Debug)]

@@ -25,6 +25,11 @@ fn blocks(text: &str) -> impl Iterator<Item = &str> {
 /// Runs `figures` on copies of the README and `page`, with `rows` as the results of `section`.
 /// Returns the regenerated README.
 fn regenerate_readme(page: &str, section: &str, rows: &[Value]) -> String {
+    regenerate(page, section, rows).0
+}
+
+/// Like [`regenerate_readme`], but also returns the regenerated page.
+fn regenerate(page: &str, section: &str, rows: &[Value]) -> (String, String) {
     let rig = Rig::new();
     fs::create_dir_all(rig.path("docs/benchmarks")).unwrap();
     fs::write(rig.path("docs/benchmarks/README.md"), page).unwrap();
@@ -40,7 +45,8 @@ fn regenerate_readme(page: &str, section: &str, rows: &[Value]) -> String {
     let mut figures = Command::new(BENCH);
     figures.current_dir(rig.path("")).args(["figures", "--from", "out", "--only", section]);
     assert_success(&figures.output().unwrap());
-    fs::read_to_string(rig.path("README.md")).unwrap()
+    let read = |name| fs::read_to_string(rig.path(name)).unwrap();
+    (read("README.md"), read("docs/benchmarks/README.md"))
 }
 
 fn identity(name: &str) -> Identity {
@@ -83,14 +89,14 @@ fn readme_tables_and_captions_match_the_page() {
 fn readme_names_one_machine_and_commit_only_if_all_its_sections_share_them() {
     let uniform = PAGE.lines().map(|line| match line.split(' ').next() {
         Some("Measured") => "Measured on Monday at commit abc, on 2 cores of X.",
-        Some("Relays:") => "Relays: zeolite-relay 9.9 (store format 9).",
+        Some("Relays:") => "Relays: zeolite-relay 9.9 (store format 9), strfry 8.8. The stores.",
         _ => line,
     });
     let uniform = uniform.collect::<Vec<_>>().join("\n");
     for (old, new, expected) in [
-        ("abc,", "abc,", "all figures are from 9.9 at `abc`, on 2 cores of X.\n"),
-        ("abc,", "def,", "queries (9.9 at `def`),\n  mirroring (9.9 at `abc`)"),
-        ("of X", "of Y", "- On 2 cores of Y:\n  queries (9.9 at `abc`).\n"),
+        ("abc,", "abc,", "are from zeolite 9.9 at `abc` and strfry 8.8, on 2 cores of X.\n"),
+        ("abc,", "def,", "- For queries: zeolite 9.9 at `def` and strfry 8.8, on 2 cores of X.\n"),
+        ("of X", "of Y", "- For queries: zeolite 9.9 at `abc` and strfry 8.8, on 2 cores of Y.\n"),
     ] {
         let readme = regenerate_readme(&uniform.replacen(old, new, 1), "visits", &[]);
         assert!(readme.contains(expected), "{readme}");
@@ -98,33 +104,112 @@ fn readme_names_one_machine_and_commit_only_if_all_its_sections_share_them() {
     }
 }
 
-#[test]
-fn readme_sync_table_drops_extra_columns_and_states_round_counts() {
-    let mut rows = vec![sync_row("sync", "strfry", "strfry", 0, 60.0)];
-    for scenario in ["sync", "sync-paged", "sync-auto"] {
+/// Three rounds of zeolite as the sink, one of `strfry sync`, and `download`.
+fn sync_rows(download: Value) -> Vec<Value> {
+    let mut rows = vec![sync_row("sync", "strfry", "strfry", 0, 60.0), download];
+    for scenario in ["sync", "sync-paged"] {
         for (round, seconds) in [(0, 9.0), (1, 2.0), (2, 3.0)] {
             rows.push(sync_row(scenario, "strfry", "zeolite", round, seconds));
         }
     }
+    rows
+}
+
+#[test]
+fn readme_sync_table_drops_extra_columns_and_states_round_counts() {
+    let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
     let readme = regenerate_readme(PAGE, "sync", &rows);
     for expected in [
         "median of 3 rounds, except that strfry sinks ran once.",
-        "\n| strfry → zeolite | NIP-77 | 0 | 3.00 | 200 | 7.00 | 9.00 |\n",
+        "\n| strfry → zeolite | NIP-77 | 0 | 200 | 9.00 |\n",
         "| higher | 200 | 10.0 | - | 20.0 | 1 |\n",
-        "mirroring (9.9 at `abc`)",
+        "- For mirroring: zeolite 9.9 at `abc`",
+        "`just bench-sync 700 --source strfry --rounds 3 --engine zeolite,strfry`",
     ] {
         assert!(readme.contains(expected), "{expected}: {readme}");
     }
 }
 
 #[test]
-fn slow_link_results_leave_the_readme_unchanged() {
+fn second_mirroring_headline_compares_with_strfrys_faster_method() {
+    for (seconds, method, cells) in
+        [(30.0, "download", "20.0 | - | 10.0"), (90.0, "sync", "10.0 | - | 20.0")]
+    {
+        let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, seconds));
+        let readme = regenerate_readme(PAGE, "sync", &rows);
+        let expected =
+            format!("`{method}` | events/s, excluding search indexing | higher | 200 | {cells} |");
+        assert!(readme.contains(&expected), "{readme}");
+    }
+}
+
+#[test]
+fn failed_download_is_published_with_dashes_and_its_reason() {
+    let mut download = sync_row("sync-paged", "strfry", "strfry", 0, 1.0);
+    download["report"]["status"] = "error".into();
+    download["report"]["error"] = "it was cut off\nlog".into();
+    let (_, page) = regenerate(PAGE, "sync", &sync_rows(download));
+    assert!(page.contains("| strfry → strfry | `REQ` | - | - | - | - | - | - | - |"), "{page}");
+    assert!(page.contains("run of strfry → strfry failed: it was cut off.\n"), "{page}");
+}
+
+#[test]
+fn several_rounds_add_their_range_to_the_page_but_not_the_readme() {
+    let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
+    let (readme, page) = regenerate(PAGE, "sync", &rows);
+    let range = "| strfry → zeolite | NIP-77 | 600 | 0 | 2.00–9.00 | 66.7–300 | 7.00 |";
+    assert!(page.contains(range) && !readme.contains("2.00–9.00"), "{page}");
+}
+
+#[test]
+fn upload_section_names_its_direction() {
+    let (_, page) =
+        regenerate(PAGE, "sync-up", &[sync_row("sync-up", "strfry", "zeolite", 0, 2.0)]);
+    assert!(page.contains("just bench-sync 700 --direction up --rounds 1"), "{page}");
+    assert!(page.contains("| strfry → zeolite | NIP-77, upload | 600 |"), "{page}");
+}
+
+#[test]
+fn reconciliation_table_has_both_sizes() {
+    let mut rows = Vec::new();
+    for (scenario, events) in [("reconcile-small", 700), ("reconcile", 7_000)] {
+        for case in ["identical", "missing-slice", "missing-random"] {
+            let mut row = sync_row(scenario, case, "zeolite", 0, 1.0);
+            row["corpus"]["events"] = events.into();
+            row["report"]["figures"] =
+                json!({"rounds": 4, "relay_ms": 1, "ms": 1, "sent_bytes": 1, "received_bytes": 1});
+            rows.push(row);
+        }
+    }
+    let (_, page) = regenerate(PAGE, "reconcile", &rows);
+    for expected in
+        ["bench reconcile --events 700 ", "| 700 | nothing | zeolite | 4 |", "| 7,000 | nothing |"]
+    {
+        assert!(page.contains(expected), "{expected}");
+    }
+}
+
+#[test]
+fn scenario_that_strfry_does_not_support_is_published_with_dashes() {
+    let mut row = sync_row("messenger", "inbox", "zeolite", 0, 1.0);
+    row["report"]["figures"] = json!({"answers_per_s": 500, "relay_cpu_us_per_answer": 200});
+    row["report"]["latencies"] = json!({"eose": {"p50_us": 3_000}});
+    let (_, page) = regenerate(PAGE, "messenger", &[row]);
+    assert!(page.contains("| `inbox` | 500 | - | - | 200 | - | - | 3.00 | - | - |"), "{page}");
+}
+
+#[test]
+fn only_the_initial_sync_over_the_slow_link_is_a_headline() {
     let mut rows = Vec::new();
     for (case, seconds) in [("strfry", 9.0), ("zeolite, repeat", 1.0), ("strfry, repeat", 2.0)] {
         rows.push(sync_row("sync-slow", case, "zeolite", 0, seconds));
         rows.push(sync_row("sync-slow", case, "strfry", 0, 3.0));
     }
-    assert_eq!(regenerate_readme(PAGE, "sync-slow", &rows), README);
+    let readme = regenerate_readme(PAGE, "sync-slow", &rows);
+    let lines: Vec<&str> = readme.lines().filter(|line| line.starts_with("| Slow link")).collect();
+    let expected = "| Slow link: initial NIP-77 sync from strfry, 700 events \
+                    | seconds | lower | 9.00 | 3.00 | - | 0.33 | 1 |";
+    assert_eq!(lines, [expected]);
 }
 
 #[test]
@@ -195,7 +280,7 @@ fn results_page_matches_its_template() {
 }
 
 #[test]
-fn results_page_has_no_targets_and_one_number_per_cell() {
+fn results_page_has_no_targets_and_one_number_or_range_per_cell() {
     for word in ["target", "| met |", "MISSED"] {
         assert!(!PAGE.contains(word), "{word}");
     }
@@ -206,7 +291,8 @@ fn results_page_has_no_targets_and_one_number_per_cell() {
             let numeric = cells(lines[1]).zip(cells(line)).filter(|(rule, _)| rule.ends_with(':'));
             for (_, cell) in numeric {
                 let digits = cell.trim_end_matches(" %").replace(',', "");
-                assert!(["", "-"].contains(&cell) || digits.parse::<f64>().is_ok(), "{line}");
+                let is_numeric = digits.splitn(2, '–').all(|end| end.parse::<f64>().is_ok());
+                assert!(["", "-"].contains(&cell) || is_numeric, "{line}");
             }
         }
     }
@@ -230,7 +316,7 @@ fn missing_strfry_fails_before_measuring() {
     let mut figures = Command::new(BENCH);
     figures.current_dir(root()).arg("figures").arg("--docs").arg(rig.path("docs"));
     figures.arg("--out").arg(rig.path("out"));
-    figures.env("ZEOLITE_RELAY_BIN", "/bin/true").env("STRFRY_BIN", rig.path("absent"));
+    figures.env("ZEOLITE_RELAY_BIN", "/bin/true").env_remove("STRFRY_BIN").env("PATH", "");
     let output = figures.output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1));

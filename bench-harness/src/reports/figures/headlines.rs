@@ -1,17 +1,20 @@
 //! The summary table at the top of the results page. Rows are updated by their `Topic:` prefix.
 
+use anyhow::Context;
+
 use super::larger_than_ram::MEAN_EOSE;
-use super::plan::DISK_APPS_SCENARIO;
+use super::plan::{DISK_APPS_SCENARIO, SLOW_SYNC_SCENARIO};
 use super::queries::{CPU, requests};
-use super::tables::{Metric, RATE, RELAYS, Rows, rounded};
+use super::tables::{Metric, RATE, RELAYS, Rows, SECONDS, rounded, rounded_or_dash};
 use super::writes::{PUBLISH_CASE, RATE_UNTIL_IDLE};
-use crate::data::results::number;
-use crate::reports::result_groups::corpus_of;
+use crate::reports::result_groups::Group;
 use crate::testbed::engine::STRFRY;
 
+const SYNC_MEASURE: &str = "events/s, excluding search indexing";
+
 /// Returns a scenario's rows of the summary table, if it has any.
-pub(super) fn lines(rows: &Rows<'_>) -> anyhow::Result<Vec<String>> {
-    let events = number(corpus_of(&rows.groups).map_or(0, |corpus| corpus.events) as f64, 0);
+pub(super) fn lines(run: &[Group<'_>], rows: &Rows<'_>) -> anyhow::Result<Vec<String>> {
+    let events = rows.events();
     let line = match rows.scenario {
         "apps" => {
             let text = "relay CPU per request in µs, geometric mean";
@@ -34,12 +37,12 @@ pub(super) fn lines(rows: &Rows<'_>) -> anyhow::Result<Vec<String>> {
         }
         "sync" => {
             let workload = format!("Mirroring: initial NIP-77 sync from strfry, {events} events");
-            line(
-                &workload,
-                &rows.only_cases(&[STRFRY]),
-                RATE,
-                "events/s, excluding search indexing",
-            )
+            line(&workload, &rows.only_cases(&[STRFRY]), RATE, SYNC_MEASURE)
+        }
+        "sync-paged" => against_fastest_method(Rows::of(run, "sync").only_cases(&[STRFRY]), rows),
+        SLOW_SYNC_SCENARIO => {
+            let workload = format!("Slow link: initial NIP-77 sync from strfry, {events} events");
+            line(&workload, &rows.only_cases(&[STRFRY]), SECONDS, "seconds")
         }
         DISK_APPS_SCENARIO => {
             let rows = rows.with_metric(MEAN_EOSE);
@@ -52,11 +55,25 @@ pub(super) fn lines(rows: &Rows<'_>) -> anyhow::Result<Vec<String>> {
     Ok(vec![line?])
 }
 
+/// Compares zeolite's NIP-77 sync with the faster of strfry's two methods.
+fn against_fastest_method<'a>(mut rows: Rows<'a>, paged: &Rows<'a>) -> anyhow::Result<String> {
+    let sync_rate = rows.mean(STRFRY, RATE)?;
+    let is_faster = |group: &&Group<'_>| group.median(RATE.path) > Some(sync_rate);
+    let mut method = "`sync`";
+    if let Some(download) = paged.group(STRFRY, STRFRY).filter(is_faster) {
+        rows.groups.retain(|group| group.engine != STRFRY);
+        rows.groups.push(download);
+        method = "`download`";
+    }
+    let workload = format!("Mirroring: the same, against strfry's fastest method, {method}");
+    line(&workload, &rows, RATE, SYNC_MEASURE)
+}
+
 /// Formats one summary row. `workload` starts with `Topic:`, and `text` describes the metric.
 fn line(workload: &str, rows: &Rows<'_>, metric: Metric, text: &str) -> anyhow::Result<String> {
     let better = if metric.is_rate() { "higher" } else { "lower" };
-    let values = RELAYS.map(|relay| rows.mean(relay, metric).map_or("-".to_owned(), rounded));
-    let ratio = rounded(rows.ratio(metric)?);
+    let values = RELAYS.map(|relay| rounded_or_dash(rows.mean(relay, metric).ok()));
+    let ratio = rounded(rows.ratio(metric)?.context("no peer was measured")?);
     let rounds = rows.groups.iter().map(|group| group.rounds()).min().unwrap_or(0);
     Ok(format!("| {workload} | {text} | {better} | {} | {ratio} | {rounds} |", values.join(" | ")))
 }

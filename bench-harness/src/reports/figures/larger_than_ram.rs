@@ -1,7 +1,7 @@
 //! Result tables for stores larger than RAM.
 
 use super::plan::{DISK_APPS_SCENARIO, DISK_SCENARIO};
-use super::tables::{Metric, RATE, Rows, rounded};
+use super::tables::{Metric, RATE, Rows, rounded_or_dash};
 use crate::data::scenario::GROWTH_SCENARIO;
 use crate::data::text_table::TextTable;
 use crate::measurements::disk::DISK_PROBE_JOB;
@@ -34,7 +34,7 @@ pub(super) fn bulk_work(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
             let values = rows.relays.iter().map(|relay| rows.value(case, relay, metric));
             if values.clone().any(|value| value.is_ok()) {
                 let mut cells = vec![format!("`{case}`"), metric.heading.to_owned()];
-                cells.extend(values.map(|value| value.map_or("-".to_owned(), rounded)));
+                cells.extend(values.map(|value| rounded_or_dash(value.ok())));
                 table.push(cells);
             }
         }

@@ -2,9 +2,12 @@
 
 use anyhow::{Context, bail, ensure};
 
-use super::headlines;
-use super::plan::{DISK_APPS_SCENARIO, DISK_SCENARIO, MIXED_WORKLOAD, SLOW_SYNC_SCENARIO};
+use super::plan::{
+    DISK_APPS_SCENARIO, DISK_SCENARIO, MIXED_WORKLOAD, SLOW_SYNC_SCENARIO,
+    SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
+};
 use super::tables::{RELAYS, Rows};
+use super::{headlines, ranges};
 use crate::data::results::Results;
 use crate::data::scenario::Scenario;
 use crate::data::text_table::TextTable;
@@ -41,9 +44,11 @@ pub(super) fn render(
     // A sync's case name is its source relay. Drop sources that the page doesn't cover.
     let is_engine = |name: &str| results.info.engines.iter().any(|engine| engine.name == name);
     groups.retain(|group| RELAYS.contains(&group.case) || !is_engine(group.case));
-    // These open-loop workloads may overload another relay, so tolerate its failures.
+    // The open-loop workloads may overload another relay, and `strfry download` may lose its
+    // connection. The page reports those failures.
     let may_fail = |group: &Group<'_>| {
-        [MIXED_WORKLOAD, DISK_SCENARIO].contains(&group.scenario) && group.engine != ZEOLITE
+        [MIXED_WORKLOAD, DISK_SCENARIO, "sync-paged"].contains(&group.scenario)
+            && group.engine != ZEOLITE
     };
     for group in groups.iter().filter(|group| !may_fail(group)) {
         if let Some(failure) = group.failure() {
@@ -52,8 +57,9 @@ pub(super) fn render(
     }
     let mut text = template.replace("{measured}", &provenance(results, &groups));
     text = text.replace("{rounds}", &describe_rounds(&groups));
-    for table in make_tables(&groups)? {
-        text = text.replacen("{table}", &table.markdown(), 1);
+    text = text.replace("{failures}", &describe_failures(&groups));
+    for table in ranges::tables_with_ranges(&groups, make_tables)? {
+        text = text.replacen("{table}", &table, 1);
     }
     let mut headlines = Vec::new();
     let mut charts = Vec::new();
@@ -61,7 +67,7 @@ pub(super) fn render(
         let rows = Rows::of(&groups, &scenario.name);
         ensure!(!rows.groups.is_empty(), "{} was not measured", scenario.name);
         text = text.replace(&format!("{{command {}}}", scenario.name), &command(scenario, &rows));
-        headlines.extend(headlines::lines(&rows)?);
+        headlines.extend(headlines::lines(&groups, &rows)?);
         for plot in &scenario.plot {
             let name = format!("{}.svg", plot.name);
             if text.contains(&format!("]({name})")) {
@@ -87,6 +93,15 @@ fn provenance(results: &Results, groups: &[Group<'_>]) -> String {
     format!("{}\nRelays: {}.{stores}", info.machine.provenance(&info.date), versions.join(", "))
 }
 
+/// Returns a line for each sync that failed, to be appended to a paragraph.
+fn describe_failures(groups: &[Group<'_>]) -> String {
+    let lines = groups.iter().filter_map(|group| {
+        let failure = group.failure()?;
+        Some(format!("\nThe `REQ` run of {} → {} failed: {failure}.", group.case, group.engine))
+    });
+    lines.collect()
+}
+
 /// Returns a sentence stating how many rounds a section's values are based on.
 fn describe_rounds(groups: &[Group<'_>]) -> String {
     let most = groups.iter().map(Group::rounds).max().unwrap_or(0);
@@ -109,12 +124,17 @@ fn command(scenario: &Scenario, rows: &Rows<'_>) -> String {
     let mut recipe = match (rows.scenario, corpus.map(|corpus| corpus.events)) {
         ("sync", Some(events)) => format!("bench-sync {events}"),
         (SLOW_SYNC_SCENARIO, Some(events)) => format!("bench-sync-slow {events}"),
+        (UPLOAD_SCENARIO, Some(events)) => format!("bench-sync {events} --direction up"),
+        (SMALL_RECONCILE_SCENARIO, Some(events)) => format!("bench reconcile --events {events}"),
         (name @ (DISK_SCENARIO | DISK_APPS_SCENARIO), Some(events)) => {
             format!("bench {name} --out DIR --events {events}")
         }
         (name, Some(events)) => format!("bench {name} --events {events}"),
         (name, None) => format!("bench {name}"),
     };
+    if let ("sync", [source]) = (rows.scenario, &rows.cases[..]) {
+        recipe += &format!(" --source {source}");
+    }
     let has_own_shape = scenario.corpus.as_ref().is_some_and(|choice| choice.shape.is_some());
     if let Some(corpus) = corpus
         && !has_own_shape

@@ -11,7 +11,7 @@ use crate::measurements::collect::simulation::SimulateCollectArgs;
 use crate::measurements::collect::{self, CollectArgs};
 use crate::measurements::members::{self, MembersArgs};
 use crate::measurements::schedule;
-use crate::measurements::sync::options::SyncSetup;
+use crate::measurements::sync::options::{Direction, SyncSetup};
 use crate::reports::report;
 use crate::testbed::args::{CommonArgs, defaults};
 use crate::testbed::engine::STRFRY;
@@ -20,6 +20,19 @@ use crate::testbed::engine::STRFRY;
 pub(super) const SLOW_SYNC_SCENARIO: &str = "sync-slow";
 const ROUND_TRIP_MS: u64 = 100;
 const MBIT_PER_S: u64 = 20;
+
+/// The scenario `sync` with `--direction up`.
+pub(super) const UPLOAD_SCENARIO: &str = "sync-up";
+
+/// The scenario `reconcile` with a smaller corpus.
+pub(super) const SMALL_RECONCILE_SCENARIO: &str = "reconcile-small";
+
+/// Scenarios that the page runs a second time, as `(name, built-in scenario, title)`.
+const VARIANTS: [(&str, &str, &str); 3] = [
+    (SLOW_SYNC_SCENARIO, "sync", "Mirroring over a slow network link"),
+    (UPLOAD_SCENARIO, "sync", "Uploading"),
+    (SMALL_RECONCILE_SCENARIO, "reconcile", "Reconciliation of a smaller set"),
+];
 
 pub(super) const MIXED_WORKLOAD: &str = "day-apps";
 pub(super) const DISK_SCENARIO: &str = "disk";
@@ -58,7 +71,8 @@ const SCENARIO_PLAN: &[(&str, &str, Option<u64>, u32)] = &[
     ("first-copy", "first-copy", None, 3),
     ("sync", "sync", Some(MILLION), README_ROUNDS),
     ("sync", "sync-paged", Some(MILLION), README_ROUNDS),
-    ("sync", "sync-auto", Some(MILLION), README_ROUNDS),
+    ("sync-up", UPLOAD_SCENARIO, Some(100_000), 1),
+    ("reconcile", SMALL_RECONCILE_SCENARIO, Some(100_000), 1),
     ("reconcile", "reconcile", None, 1),
     ("disk-apps", DISK_APPS_SCENARIO, None, README_ROUNDS),
     ("disk", DISK_SCENARIO, None, 1),
@@ -69,12 +83,13 @@ pub(super) fn scenarios(section: &str) -> anyhow::Result<Vec<Scenario>> {
     let built_in = scenario::load(&[])?;
     let mut scenarios = Vec::new();
     for &(_, step, events, rounds) in SCENARIO_PLAN.iter().filter(|step| step.0 == section) {
-        let name = if step == SLOW_SYNC_SCENARIO { "sync" } else { step };
+        let variant = VARIANTS.into_iter().find(|variant| variant.0 == step);
+        let name = variant.map_or(step, |(_, name, _)| name);
         let found = built_in.iter().find(|scenario| scenario.name == name);
         let mut scenario = found.with_context(|| format!("unknown scenario {name}"))?.clone();
-        if step == SLOW_SYNC_SCENARIO {
-            scenario.name = SLOW_SYNC_SCENARIO.to_owned();
-            scenario.title = "Mirroring over a slow network link".to_owned();
+        if let Some((_, _, title)) = variant {
+            step.clone_into(&mut scenario.name);
+            title.clone_into(&mut scenario.title);
             scenario.summary.clear();
             scenario.plot.clear();
         }
@@ -112,6 +127,7 @@ pub(super) fn measure_scenarios(
             setup.options.mbit_per_s = Some(MBIT_PER_S);
             setup.realistic = true;
         }
+        UPLOAD_SCENARIO => setup.options.direction = Direction::Up,
         // Relays keep different subsets of `network-v2`, which would add differences to reconcile.
         "reconcile" => common.corpus = "classic-v2".to_owned(),
         _ => {}

@@ -4,7 +4,7 @@ use super::plan::MIXED_WORKLOAD;
 use super::tables::{MEMORY, Metric, Rows, SECONDS, rounded};
 use crate::data::text_table::TextTable;
 use crate::reports::result_groups::Group;
-use crate::testbed::engine::ZEOLITE;
+use crate::testbed::engine::{STRFRY, ZEOLITE};
 
 /// Case name suffix that marks a run with WebSocket compression.
 const DEFLATE_SUFFIX: &str = " deflate";
@@ -106,7 +106,7 @@ pub(super) fn repeated_filters(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTabl
             table.push([names(format!("all {}", rows.cases.len())), rows.cells(metric)?].concat());
             for case in &rows.cases {
                 let filter = rows.only_cases(&[case]);
-                if filter.ratio(metric)? < 1.0 {
+                if filter.ratio(metric)?.is_some_and(|ratio| ratio < 1.0) {
                     lost.push([names(format!("`{case}`")), filter.cells(metric)?].concat());
                 }
             }
@@ -117,7 +117,11 @@ pub(super) fn repeated_filters(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTabl
 }
 
 pub(super) fn messenger(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let rows = Rows::of(run, "messenger");
+    let mut rows = Rows::of(run, "messenger");
+    // A release of strfry that cannot withhold private kinds gets a column of dashes.
+    if !rows.relays.contains(&STRFRY) {
+        rows.relays.insert(1, STRFRY);
+    }
     Ok(vec![rows.with_metric(QUERY_RATE).compare(&QUERY_METRICS)?])
 }
 

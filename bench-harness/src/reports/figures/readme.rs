@@ -6,11 +6,12 @@ use super::sections::SECTIONS;
 use crate::reports::result_groups::distinct;
 
 /// The sections that the README quotes, as `(section name, label in the README)`.
-const QUOTED_SECTIONS: [(&str, &str); 5] = [
+const QUOTED_SECTIONS: [(&str, &str); 6] = [
     ("apps", "queries"),
     ("publish", "publishing"),
     ("fanout", "fan-out"),
     ("sync", "mirroring"),
+    ("sync-slow", "slow link"),
     ("disk-apps", "store larger than RAM"),
 ];
 
@@ -44,7 +45,7 @@ fn drop_page_only_columns(table: &str) -> String {
         Some(" each event goes to ") => {
             !heading.ends_with("mean") && !heading.ends_with("p99.9") && heading != "events/s"
         }
-        _ => !["events", "source CPU, us/event"].contains(&heading),
+        _ => !["events", "seconds"].contains(&heading) && !heading.ends_with("us/event"),
     };
     let headings = table.split('|').map(str::trim);
     let lines = table.lines().map(|line| {
@@ -54,36 +55,43 @@ fn drop_page_only_columns(table: &str) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Builds the "Machine and commit" paragraph, listing sections separately if they differ.
+/// Builds the "Machine and commit" paragraph, with a line for each build and machine if they differ.
 fn provenance(page: &str) -> anyhow::Result<String> {
     let mut runs = Vec::new();
     for section in SECTIONS {
         if let Some((_, label)) = QUOTED_SECTIONS.iter().find(|(name, _)| *name == section.name) {
-            let run = machine_and_build(section.find(page)?);
+            let run = builds_and_machine(section.find(page)?);
             runs.push((
-                label,
+                *label,
                 run.with_context(|| format!("the page names no commit for {label}"))?,
             ));
         }
     }
     let mut text = "**Machine and commit:** ".to_owned();
-    let (_, first @ (machine, build)) = &runs[0];
-    if runs.iter().all(|(_, run)| run == first) {
-        return Ok(format!("{text}all figures are from {build}, on {machine}."));
+    let distinct_runs = distinct(runs.iter().map(|(_, run)| run));
+    if let [only] = distinct_runs[..] {
+        return Ok(format!("{text}all figures are from {only}"));
     }
-    text += "these differ between workloads, so compare figures only within one workload.";
-    for machine in distinct(runs.iter().map(|(_, (machine, _))| *machine)) {
-        let here = runs.iter().filter(|(_, run)| run.0 == machine);
-        let builds: Vec<_> = here.map(|(label, (_, build))| format!("{label} ({build})")).collect();
-        text += &format!("\n- On {machine}:\n  {}.", builds.join(",\n  "));
+    text += "compare figures only within one workload.";
+    for run in distinct_runs {
+        let labels: Vec<&str> =
+            runs.iter().filter(|(_, own)| own == run).map(|(label, _)| *label).collect();
+        text += &format!("\n- For {}: {run}", labels.join(", "));
     }
     Ok(text)
 }
 
-/// Parses the machine description and zeolite's version and commit from a rendered section.
-fn machine_and_build(section: &str) -> Option<(&str, String)> {
+/// Describes zeolite's version and commit, strfry's version and the machine of a rendered section.
+fn builds_and_machine(section: &str) -> Option<String> {
     let (_, rest) = section.split_once(" at commit ")?;
     let (commit, machine) = rest.lines().next()?.split_once(", on ")?;
-    let version = rest.split_once("zeolite-relay ")?.1.split([' ', ',']).next()?;
-    Some((machine.trim_end_matches('.'), format!("{version} at `{commit}`")))
+    // The results page also lists the CPU's features, the memory and the kernel.
+    let machine = machine.split(" (").next()?.trim_end_matches('.');
+    let relays = rest.lines().nth(1)?;
+    let version = |program: &str| {
+        let word = relays.split_once(program)?.1.split([' ', ',']).next()?;
+        Some(word.trim_end_matches('.'))
+    };
+    let strfry = version("strfry ").map(|it| format!(" and strfry {it}")).unwrap_or_default();
+    Some(format!("zeolite {} at `{commit}`{strfry}, on {machine}.", version("zeolite-relay ")?))
 }

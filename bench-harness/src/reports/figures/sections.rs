@@ -41,6 +41,11 @@ pub(super) const SECTIONS: &[Section] = &[
         "## Component benchmarks",
         Microbenchmarks(&["batch", "compact", "frames", "deflate"]),
     ),
+    section(
+        "algorithms",
+        "## Reconciliation and filter matching",
+        Microbenchmarks(&["reconcile", "index"]),
+    ),
     section("observers", "## Cost by number of observers", Microbenchmarks(&["live"])),
     section("fanout", "## Fan-out", Scenarios(subscribers::fan_out)),
     section("churn", "## Subscription churn", Scenarios(subscribers::churn)),
@@ -55,6 +60,7 @@ pub(super) const SECTIONS: &[Section] = &[
     section("day", "## Mixed workload", Scenarios(queries::mixed_workload)),
     section("query", "### Repeated filters", Scenarios(queries::repeated_filters)),
     section("sync", "## Mirroring", Scenarios(writes::mirroring)),
+    section("sync-up", "## Uploading", Scenarios(writes::upload)),
     section("reconcile", "## Reconciling a nearly full sink", Scenarios(writes::reconcile)),
     section("disk-apps", "## Queries on a store larger than RAM", Scenarios(larger_than_ram::apps)),
     section(

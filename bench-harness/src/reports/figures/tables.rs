@@ -1,10 +1,11 @@
-//! Table builders for the results page. A missing value is an error by default.
+//! Table builders for the results page. A missing value is an error by default, unless the relay
+//! could not run the case at all.
 
 use anyhow::{Context, ensure};
 
 use crate::data::results::number;
 use crate::data::text_table::TextTable;
-use crate::reports::result_groups::Group;
+use crate::reports::result_groups::{Group, corpus_of};
 use crate::testbed::engine::{STRFRY, ZEOLITE};
 
 pub(super) const NOSFRY: &str = "nosfry";
@@ -83,9 +84,33 @@ impl<'a> Rows<'a> {
         rows
     }
 
+    /// The size of the corpus, formatted for a table.
+    pub(super) fn events(&self) -> String {
+        number(corpus_of(&self.groups).map_or(0, |corpus| corpus.events) as f64, 0)
+    }
+
+    pub(super) fn group(&self, case: &str, relay: &str) -> Option<&'a Group<'a>> {
+        self.groups.iter().copied().find(|one| one.case == case && one.engine == relay)
+    }
+
+    /// Whether `relay` is a peer that does not support `case`, or failed it in every round.
+    fn is_unmeasured(&self, case: &str, relay: &str) -> bool {
+        let has_no_values =
+            |group: &Group<'_>| group.is_unsupported() || group.passed().next().is_none();
+        relay != ZEOLITE && self.group(case, relay).is_none_or(has_no_values)
+    }
+
+    /// Like [`Self::mean`], but `None` if one of the cases was not measured for this relay.
+    fn mean_if_measured(&self, relay: &str, metric: Metric) -> anyhow::Result<Option<f64>> {
+        if self.cases.iter().any(|case| self.is_unmeasured(case, relay)) {
+            return Ok(None);
+        }
+        self.mean(relay, metric).map(Some)
+    }
+
     /// Returns the scaled median over all rounds for one case and relay.
     pub(super) fn value(&self, case: &str, relay: &str, metric: Metric) -> anyhow::Result<f64> {
-        let group = self.groups.iter().find(|one| one.case == case && one.engine == relay);
+        let group = self.group(case, relay);
         let value = group.and_then(|group| Some(group.median(metric.path)? * metric.scale));
         value.with_context(|| format!("{relay} {} {case} has no {}", self.scenario, metric.path))
     }
@@ -97,21 +122,21 @@ impl<'a> Rows<'a> {
         Ok(values.product::<anyhow::Result<f64>>()?.powf(1.0 / self.cases.len() as f64))
     }
 
-    /// Compares zeolite's mean with the best other relay's. Above 1, zeolite is ahead.
-    pub(super) fn ratio(&self, metric: Metric) -> anyhow::Result<f64> {
+    /// Compares zeolite's mean with the best other relay's, if any. Above 1, zeolite is ahead.
+    pub(super) fn ratio(&self, metric: Metric) -> anyhow::Result<Option<f64>> {
         let ours = self.mean(ZEOLITE, metric)?;
         let mut ratios = Vec::new();
         for peer in &self.relays[1..] {
-            let theirs = self.mean(peer, metric)?;
+            let Some(theirs) = self.mean_if_measured(peer, metric)? else { continue };
             ratios.push(if metric.is_rate() { ours / theirs } else { theirs / ours });
         }
-        ratios.into_iter().reduce(f64::min).context("no peer was measured")
+        Ok(ratios.into_iter().reduce(f64::min))
     }
 
     /// A cell for each relay's mean, and one for the ratio.
     pub(super) fn cells(&self, metric: Metric) -> anyhow::Result<Vec<String>> {
-        let means = self.relays.iter().map(|relay| self.mean(relay, metric));
-        means.chain([self.ratio(metric)]).map(|value| value.map(rounded)).collect()
+        let means = self.relays.iter().map(|relay| self.mean_if_measured(relay, metric));
+        means.chain([self.ratio(metric)]).map(|value| value.map(rounded_or_dash)).collect()
     }
 
     /// Builds a table with one row per case. Each metric gets a column per relay, and a ratio.
@@ -155,6 +180,7 @@ impl<'a> Rows<'a> {
                 let mut cells = names(case, relay).to_vec();
                 for metric in metrics {
                     cells.push(match (self.value(case, relay, *metric), metric.if_missing) {
+                        _ if self.is_unmeasured(case, relay) => "-".to_owned(),
                         (Err(_), Some(if_missing)) => if_missing.to_owned(),
                         (value, _) => (metric.format)(value?),
                     });
@@ -173,6 +199,10 @@ impl<'a> Rows<'a> {
             metrics,
         )
     }
+}
+
+pub(super) fn rounded_or_dash(value: Option<f64>) -> String {
+    value.map_or("-".to_owned(), rounded)
 }
 
 /// Rounds to three significant digits, since runs already differ in the second digit.

@@ -1,6 +1,6 @@
 //! Result tables for publishing, importing and mirroring.
 
-use super::plan::SLOW_SYNC_SCENARIO;
+use super::plan::{SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO};
 use super::tables::{MEMORY, Metric, RATE, Rows, SECONDS};
 use crate::data::text_table::TextTable;
 use crate::measurements::sync::split_case;
@@ -9,6 +9,14 @@ use crate::reports::result_groups::Group;
 pub(super) const PUBLISH_CASE: &str = "64x50 new";
 pub(super) const RATE_UNTIL_IDLE: Metric =
     Metric::new("events/s until idle", "figures.until_idle_events_per_s");
+
+const SYNC_METRICS: [Metric; 5] = [
+    SECONDS,
+    RATE,
+    Metric::new("sink CPU, us/event", "figures.sink_cpu_us_per_event"),
+    Metric::new("source CPU, us/event", "figures.source_cpu_us_per_event"),
+    Metric { heading: "sink memory, MB", ..MEMORY },
+];
 
 pub(super) fn publish(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
     let metrics = [
@@ -45,26 +53,25 @@ pub(super) fn transfer(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
 }
 
 pub(super) fn mirroring(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let metrics = [
-        SECONDS,
-        RATE,
-        Metric::new("sink CPU, us/event", "figures.sink_cpu_us_per_event"),
-        Metric::new("source CPU, us/event", "figures.source_cpu_us_per_event"),
-        Metric { heading: "sink memory, MB", ..MEMORY },
-    ];
-    let mut table = sync_pairs_table(&Rows::of(run, "sync-auto"), "default", &metrics)?;
-    for (scenario, method) in [("sync", "NIP-77"), ("sync-paged", "paginated `REQ`")] {
-        table
-            .lines
-            .extend(sync_pairs_table(&Rows::of(run, scenario), method, &metrics)?.lines.drain(1..));
-    }
+    let mut table = sync_pairs_table(&Rows::of(run, "sync"), "NIP-77", &SYNC_METRICS)?;
+    let mut paged = sync_pairs_table(&Rows::of(run, "sync-paged"), "`REQ`", &SYNC_METRICS)?;
+    table.lines.extend(paged.lines.drain(1..));
+    Ok(vec![table])
+}
+
+pub(super) fn upload(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
+    Ok(vec![sync_pairs_table(&Rows::of(run, UPLOAD_SCENARIO), "NIP-77, upload", &SYNC_METRICS)?])
+}
+
+pub(super) fn reconcile(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
+    let mut table = reconcile_table(&Rows::of(run, SMALL_RECONCILE_SCENARIO))?;
+    table.lines.extend(reconcile_table(&Rows::of(run, "reconcile"))?.lines.drain(1..));
     Ok(vec![table])
 }
 
 /// Builds the NIP-77 reconciliation table, with one row per relay and pattern of missing events.
-pub(super) fn reconcile(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let rows =
-        Rows::of(run, "reconcile").only_cases(&["identical", "missing-slice", "missing-random"]);
+fn reconcile_table(rows: &Rows<'_>) -> anyhow::Result<TextTable> {
+    let rows = rows.only_cases(&["identical", "missing-slice", "missing-random"]);
     let metrics = [
         Metric::exact("round trips", "figures.rounds"),
         Metric::new("waiting for the relay, ms", "figures.relay_ms"),
@@ -78,9 +85,9 @@ pub(super) fn reconcile(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
             "missing-random" => "1 %, scattered",
             _ => "nothing",
         };
-        [missing, relay].map(str::to_owned)
+        [rows.events(), missing.to_owned(), relay.to_owned()]
     };
-    Ok(vec![rows.table_by_case_and_relay(["the sink lacks", "relay"], names, &metrics)?])
+    rows.table_by_case_and_relay(["events", "the sink lacks", "relay"], names, &metrics)
 }
 
 pub(super) fn slow_link(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
