@@ -237,8 +237,8 @@ fn collector_totals(mirror: &MirrorSummary, collector: &CollectorSummary) -> Vec
     let mut lines = Vec::new();
     if *people > 0 {
         lines.push(format!(
-            "people: {people}; {people_without_list} without a relay list, {people_not_live} not \
-             followed live"
+            "people: {people}; {people_without_list} without a usable relay list, \
+             {people_not_live} not followed live"
         ));
     }
     if !collector.unread_follows.is_empty() {
