@@ -177,20 +177,25 @@ live-worlds SEEDS="10000":
 fuzz TARGET SECONDS="0" *LIBFUZZER_ARGS:
     crates/proto/fuzz/run.sh {{TARGET}} {{SECONDS}} {{LIBFUZZER_ARGS}}
 
-# Fuzz the batch signature verifier until interrupted; needs cargo-fuzz
+# Fuzz the batch signature verifier, until interrupted or for SECONDS; needs cargo-fuzz
 [private]
-fuzz-bip340:
-    cd crates/bip340-batch && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none batch
+fuzz-bip340 SECONDS="0":
+    cd crates/bip340-batch && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none batch -- -max_total_time={{SECONDS}}
 
-# Fuzz the handling of NIP-77 messages until interrupted; needs cargo-fuzz
+# Fuzz the handling of NIP-77 messages, until interrupted or for SECONDS; needs cargo-fuzz
 [private]
-fuzz-reconcile:
-    cd crates/reconcile && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none frames
+fuzz-reconcile SECONDS="0":
+    cd crates/reconcile && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none frames -- -max_total_time={{SECONDS}}
 
-# Fuzz the store for events that cause the most work per byte, until interrupted; needs cargo-fuzz
+# Fuzz the store for events that cause the most work per byte, until interrupted or for SECONDS; needs cargo-fuzz
 [private]
-fuzz-costs:
-    cd crates/store && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none costs
+fuzz-costs SECONDS="0":
+    cd crates/store && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none costs -- -max_total_time={{SECONDS}}
+
+# Run every fuzzer for SECONDS; needs cargo-fuzz
+[private]
+fuzz-all SECONDS="300": (fuzz-bip340 SECONDS) (fuzz-reconcile SECONDS) (fuzz-costs SECONDS)
+    for target in json websocket deflate sha256 record; do crates/proto/fuzz/run.sh $target {{SECONDS}} || exit; done
 
 # Check Cargo.lock against the RustSec advisory database; needs cargo-audit (`cargo install cargo-audit`). Offline: `just audit --no-fetch --db DIR`
 [private]
