@@ -273,7 +273,7 @@ fn upstream_urls_appear_in_status_but_not_in_the_public_web_ui() {
     let shown = collecting.dir.ok("status --db db").stdout;
     for words in [
         "mirror   people, from 4 relays: live;",
-        "people: 1; 0 without a relay list",
+        "people: 1; 0 without a usable relay list",
         "relays: 0 complete, 2 live, 0 behind, 1 refused, 1 dead",
         &format!("dead     {dead}: "),
         &format!("refused  {}: ", refusing.url),
