@@ -185,8 +185,9 @@ impl Connector {
         Some(self.last_error()?.kind)
     }
 
-    /// Whether the latest attempt failed transiently: HTTP 429 or 5xx, a temporary DNS failure, a
-    /// reset, a missing route, or a proxy that cannot reach the relay. A silent relay is excluded.
+    /// Whether the latest attempt failed transiently: HTTP 408, 429 or 5xx, a temporary DNS
+    /// failure, a reset, a missing route, or a proxy that cannot reach the relay. A silent relay is
+    /// excluded.
     pub fn is_failure_transient(&self) -> bool {
         self.last_error().is_some_and(|failed| failed.is_transient)
     }
@@ -343,7 +344,7 @@ impl Connector {
             hosts.back_off(&self.address, *pause);
         }
         kind.with_message(rejection::explain(&self.address, status, headers, pause))
-            .transient_if(status.is_server_error())
+            .transient_if(status.is_server_error() || status == StatusCode::REQUEST_TIMEOUT)
     }
 
     fn link(&self) -> MutexGuard<'_, LinkEstimate> {

@@ -161,6 +161,17 @@ async fn onion_names_and_names_for_socks_are_never_looked_up() {
 }
 
 #[tokio::test]
+async fn timeouts_rate_limits_and_server_errors_are_transient() {
+    for (status, is_transient) in [(404, false), (408, true), (429, true), (502, true)] {
+        let server = serve(&http(&format!("{status} No"))).await;
+        let url = format!("ws://127.0.0.1:{}", server.port);
+        let connector = Fixture::new("none").sibling(&url, ALLOW_PRIVATE);
+        expect_dial_failure(&connector).await;
+        assert_eq!(connector.is_failure_transient(), is_transient, "{status}");
+    }
+}
+
+#[tokio::test]
 async fn unknown_host_is_cached_but_transient_dns_failure_is_not() {
     for (host, expected, lookups) in [
         ("unknown.example", DialFailure::Unreachable, 1),
