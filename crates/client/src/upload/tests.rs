@@ -19,6 +19,8 @@ struct Fixture {
     rejections: u32,
     /// Whether every second event fails validation, and never reaches the bucket.
     has_invalid: bool,
+    /// Events up to this timestamp fail validation too.
+    too_old_until: u64,
     invalid: u64,
 }
 
@@ -37,6 +39,7 @@ impl Fixture {
             tokens: quota.into(),
             rejections: 0,
             has_invalid: false,
+            too_old_until: 0,
             invalid: 0,
         }
     }
@@ -87,7 +90,8 @@ impl Fixture {
     }
 
     fn respond(&mut self, id: &EventId) {
-        if self.has_invalid && self.upload.in_flight[id].event.created_at().0.is_multiple_of(2) {
+        let created_at = self.upload.in_flight[id].event.created_at().0;
+        if created_at <= self.too_old_until || (self.has_invalid && created_at.is_multiple_of(2)) {
             self.invalid += 1;
             self.upload.take_answer(id, false, "invalid: too old", &mut self.client);
         } else if self.tokens >= 1.0 {
@@ -167,7 +171,6 @@ fn ephemeral_events_are_dropped_during_a_backoff() {
 }
 
 #[test]
-fn invalid_events_do_not_prolong_the_slow_start() {
-    let flights = Fixture { has_invalid: true, ..Fixture::new(u32::MAX) }.burst(500);
-    assert_eq!(flights, Fixture::new(u32::MAX).burst(500));
+fn upload_that_starts_with_old_events_is_not_banned() {
+    Fixture { too_old_until: 200, ..Fixture::new(8) }.burst(240);
 }

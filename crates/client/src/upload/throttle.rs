@@ -6,8 +6,8 @@
 //! Some relays ban a client at its tenth rejection in a row. A limit that shows during the slow start costs at most
 //! nine: the seven events in flight, and two retries before a pause of a whole minute.
 //!
-//! Duplicates and rejected events count toward the slow start, although the relay's limiter may never see them.
-//! Otherwise an upload that consists of them would stay at seven events per round trip.
+//! Invalid events do not end the slow start: uploads run oldest first, and a relay may reject hundreds as too old
+//! before its limiter sees one. Duplicates do count, or a repeated import would stay at seven events per round trip.
 
 use std::time::Duration;
 
@@ -113,11 +113,16 @@ impl Throttle {
         }
     }
 
-    /// Records an `invalid:` response. A few of these do not reset the count of consecutive
-    /// rejections, because relays may validate events before applying the rate limit.
+    /// Records an `invalid:` response. Relays may validate events before applying the rate limit, so
+    /// these open the window but do not end the slow start, and a few of them do not reset the count
+    /// of consecutive rejections.
     pub(super) fn on_invalid(&mut self, sent_at: Duration, now: Duration) {
         let consecutive_rejections = self.consecutive_rejections;
+        let responses = self.responses_since_backoff;
         self.on_response(sent_at, now);
+        if (RESPONSES_PER_WINDOW_INCREMENT..SLOW_START_RESPONSES).contains(&responses) {
+            self.responses_since_backoff = responses;
+        }
         if self.responses_since_backoff < RESPONSES_PER_WINDOW_INCREMENT {
             self.consecutive_rejections = consecutive_rejections;
         }
