@@ -191,6 +191,22 @@ fn public_events_that_are_accepted_and_dropped_count_as_rejected() {
 }
 
 #[test]
+fn dropped_events_are_uploaded_again_once_the_relay_stores_them() {
+    let events = history(40, 10, &[1]);
+    for_seeds(10, |rng| {
+        let behaviour = Behaviour { silently_dropped: ids(&events), ..Behaviour::default() };
+        let mut simulator = upload(behaviour, &events, rng);
+        for _ in 0..3 {
+            assert_eq!(simulator.end(), End::Converged);
+            simulator.restart(simulator.machine.settings().clone(), MINUTE);
+        }
+        simulator.upstream.behaviour.silently_dropped.clear();
+        assert_eq!(simulator.end(), End::Converged);
+        assert_eq!(ids(&stored_events(&simulator.upstream.store)), ids(&events));
+    });
+}
+
+#[test]
 fn protected_events_that_are_not_uploaded_are_counted_in_every_run() {
     let mut factory = Factory::unsigned(1);
     let events =

@@ -13,6 +13,9 @@ use crate::machine::results::verdict::{
 const EVENTS_PER_REASON: u8 = 4;
 const EVENTS_MAX: usize = 32;
 
+/// The key of the one sampled event that was accepted and dropped. The lowest key is never evicted.
+const DROPPED_KEY: u64 = 0;
+
 /// A few recently rejected events per reason, which are retried to detect a policy change. Uploads
 /// run oldest first, so these are the likeliest to pass a relaxed age limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +35,14 @@ impl RejectionSample {
         if self.ids.len() > EVENTS_MAX {
             self.ids.pop_last();
         }
+    }
+
+    pub(in crate::machine) fn set_dropped(&mut self, id: &EventId) {
+        self.ids.insert(DROPPED_KEY, id.0);
+    }
+
+    pub(in crate::machine) fn is_dropped(&self, id: &EventId) -> bool {
+        self.ids.get(&DROPPED_KEY) == Some(&id.0)
     }
 
     pub(in crate::machine) fn ids(&self) -> impl Iterator<Item = EventId> {

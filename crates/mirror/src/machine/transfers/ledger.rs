@@ -150,6 +150,7 @@ impl Ledger {
         self.marks[Mark::Unlisted as usize].remove(id);
         self.present.remove(&id_prefix(id));
         self.mark(id, Mark::Refused);
+        self.refused_sample.set_dropped(id);
     }
 
     /// Whether the upstream has lost events. Call it after the uploads have been read back.

@@ -19,6 +19,9 @@ const REASONS_MAX: usize = 8;
 /// Words with this many digits (timestamps, ids, keys) are masked, to group similar rejections.
 const MASKED_DIGITS_MIN: usize = 10;
 
+/// Some relays apply deletion and vanish requests without storing them.
+const UNSTORED_KINDS: [Kind; 2] = [Kind::DELETION, Kind::VANISH];
+
 pub(crate) type SharedDelivery = Arc<Mutex<Delivery>>;
 
 /// The delivery status of an event that the relay was missing.
@@ -74,12 +77,14 @@ impl Delivery {
         is_final: impl Fn(&EventId) -> bool,
     ) -> BTreeMap<String, PackedIds> {
         let mut saved = BTreeMap::<String, PackedIds>::new();
-        for id in self.events.keys().filter(|id| is_final(id)) {
+        for (id, (_, kind)) in self.events.iter().filter(|(id, _)| is_final(id)) {
             let saved_rejections = self.saved_rejections.get(id).filter(|_| !self.is_compared);
-            if let Some(DeliveryStatus::Refused(index)) = self.statuses.get(id).or(saved_rejections)
-            {
-                saved.entry(self.reason(*index).to_owned()).or_default().0.extend(id.0);
-            }
+            let reason = match self.statuses.get(id).or(saved_rejections) {
+                Some(DeliveryStatus::Refused(index)) => self.reason(*index),
+                Some(DeliveryStatus::Dropped) if !UNSTORED_KINDS.contains(kind) => DROPPED,
+                _ => continue,
+            };
+            saved.entry(reason.to_owned()).or_default().0.extend(id.0);
         }
         saved
     }
@@ -173,8 +178,7 @@ impl Delivery {
                 Some(
                     DeliveryStatus::Accepted | DeliveryStatus::Served | DeliveryStatus::Superseded,
                 ) => true,
-                // Some relays apply deletion and vanish requests without storing them.
-                Some(DeliveryStatus::Dropped) => [Kind::DELETION, Kind::VANISH].contains(kind),
+                Some(DeliveryStatus::Dropped) => UNSTORED_KINDS.contains(kind),
                 Some(DeliveryStatus::Unsent | DeliveryStatus::Refused(_)) => false,
             };
             (*id, has_arrived)

@@ -3,6 +3,7 @@
 use zeolite_client::{UploadEvent, UploadOutcome, UploadReason, prefix};
 use zeolite_proto::{Event, EventId};
 
+use super::read_back::DROPPED;
 use super::{Mark, QueueResult, Transfers};
 use crate::machine::peer::{DownloadEvent, Peer};
 use crate::machine::results::verdict::Observation;
@@ -172,11 +173,14 @@ impl Transfers {
         self.ledger.mark(id, Mark::Uploaded);
         let sample = &mut self.ledger.refused_sample;
         let is_unlisted = sample.unlisted == Some(id.0);
+        let is_dropped = sample.is_dropped(id);
+        let was_accepted = is_unlisted || is_dropped;
         match outcome {
-            // Either the relay had lost the event or it never says `duplicate:`. Resend to tell.
-            Accepted if is_unlisted && !is_second_try => _ = peer.upload.push(*id),
+            // Either the relay has stored the event now or it never says `duplicate:`. Resend to tell.
+            Accepted if was_accepted && !is_second_try => _ = peer.upload.push(*id),
+            Accepted if is_dropped => {}
             Accepted if is_unlisted => sample.remove(id),
-            Duplicate if is_unlisted && !is_second_try => {}
+            Duplicate if was_accepted && !is_second_try => {}
             Accepted | Duplicate => sample.record_passed(id),
             Superseded | Unread => sample.remove(id),
             _ => {}
@@ -184,7 +188,7 @@ impl Transfers {
         if rejection_label(outcome) == Some("policy") {
             self.counts.sent = self.counts.sent.saturating_sub(1);
         }
-        !is_unlisted && *outcome == Accepted
+        !was_accepted && *outcome == Accepted
     }
 
     /// Reclassifies an upload as rejected after the upstream accepted but dropped it.
@@ -201,6 +205,9 @@ impl Transfers {
     }
 
     pub(in crate::machine) fn record_refused(&mut self, id: &EventId, reason: &str) {
+        if reason == DROPPED {
+            return self.ledger.mark_dropped(id);
+        }
         self.ledger.mark(id, Mark::Refused);
         self.ledger.refused_sample.add(id, reason);
     }

@@ -100,6 +100,22 @@ fn event_that_is_rejected_and_stored_counts_as_present() {
 }
 
 #[test]
+fn repeat_sends_only_a_sample_of_dropped_events() {
+    for config in CONFIGS {
+        let homes = [Upstream::with(Fault::DropsKind(7, OkResponse::Accepted), config)];
+        let (_index, flags) = source(&homes, &[7; 30]);
+        let collector = Collector::new();
+        let first = collector.fail(&flags, "on_no_relay");
+        for _ in 0..2 {
+            let repeat = collector.fail(&flags, "on_no_relay");
+            let home = upstream_report(&repeat, &homes[0].url);
+            assert!(matches!(repeat["sent"].as_u64(), Some(1..=4)), "{repeat}");
+            assert_eq!(home["restore"], upstream_report(&first, &homes[0].url)["restore"]);
+        }
+    }
+}
+
+#[test]
 fn repeat_sends_only_a_sample_of_rejected_events_until_the_relay_accepts_it() {
     for config in CONFIGS {
         let mut homes =
