@@ -54,6 +54,9 @@ fn disconnect_releases_all_subscriptions() {
     let relay = relay(|config| {
         config.query.default_limit = None;
         config.live.outbox_bytes_max = 64 << 10;
+        // The lagging clients neither read nor answer pings, however long the publishing takes.
+        config.server.ping_s = 3_600;
+        config.live.lag_s_max = 3_600;
     });
     let mut factory = Factory::new(14);
     let mut publisher = relay.client();
