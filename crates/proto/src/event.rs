@@ -13,7 +13,7 @@ use crate::record::{EventRef, TagStr};
 
 /// An immutable event whose id is the hash of its content. Cheap to clone.
 ///
-/// It holds the binary [record](EventRef). The JSON is generated on first use, and cached.
+/// An event is held as a binary [record](EventRef). Its JSON is generated on first use, and cached.
 #[derive(Clone)]
 pub struct Event(Arc<Inner>);
 

@@ -21,7 +21,7 @@ pub(super) struct AdminAuth {
     /// persisted until they expire. Only administrators' tokens are added, so nobody else can fill
     /// it.
     ///
-    /// It is not keyed by event id, because a request signed twice in one second has the same id.
+    /// The event id would not do as a key: a request signed twice in one second has the same id.
     used: Mutex<BTreeMap<String, u64>>,
 }
 

@@ -6,8 +6,8 @@ use crate::limits::DUPLICATES_SCORE_MAX;
 
 /// A saturating counter that rises with each duplicate and falls with each other event.
 ///
-/// It decides whether to defer hashing. Comparing a duplicate with its stored copy is cheaper than
-/// hashing it, but a new event is cheapest to hash during parsing.
+/// The counter decides whether to defer hashing. Comparing a duplicate with its stored copy is
+/// cheaper than hashing it, but a new event is cheapest to hash during parsing.
 #[derive(Debug, Default)]
 pub(crate) struct DuplicateScore(AtomicU8);
 

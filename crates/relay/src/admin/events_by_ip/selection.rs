@@ -47,7 +47,8 @@ struct Candidate {
     author: PubKey,
     kind: Kind,
     is_replaceable: bool,
-    /// It replaced a version from outside the selection; see [`successors_of_older_versions`].
+    /// Whether the event replaced a version from outside the selection; see
+    /// [`successors_of_older_versions`].
     has_replaced_older: bool,
     spared: Option<Exemption>,
 }

@@ -12,8 +12,8 @@ use crate::system::clock;
 
 /// Checks a batch of events from a mirror or a file against the same rules as clients' events.
 ///
-/// It reads the clock once, on creation, so create one per batch. The caller must enforce the event
-/// size limit.
+/// A gate reads the clock once, on creation, so create one per batch. The caller must enforce the
+/// event size limit.
 pub struct EventGate<'a> {
     config: &'a Config,
     publisher: Publisher<'a>,
