@@ -22,15 +22,14 @@ const offeredLink = page => page.getByRole('link', { name: 'Open signer app' }).
 function unsteadyNetwork() {
   const sockets = []
   let isAway = false
-  let isFrozen = false
+  let frozen = []
   let onSubscribed = () => {}
   const network = {
     prepare: page => page.routeWebSocket(/./, socket => {
       if (isAway) return socket.close()
-      isFrozen = false
       sockets.push(socket)
       socket.connectToServer().onMessage(message => {
-        if (isFrozen) return
+        if (frozen.includes(socket)) return
         socket.send(message)
         if (message.startsWith('["EOSE","signer"')) onSubscribed()
       })
@@ -41,8 +40,8 @@ function unsteadyNetwork() {
       isAway = true
       await Promise.all(sockets.splice(0).map(socket => socket.close()))
     },
-    /** The sockets stay open, and deliver nothing. */
-    freeze: () => (isFrozen = true),
+    /** The open sockets stay open, and deliver nothing. New ones work. */
+    freeze: () => (frozen = [...sockets]),
     async comeBack(page) {
       const subscribed = network.subscription()
       isAway = false
