@@ -60,6 +60,25 @@ fn repeat_into_a_complete_copy_costs_few_round_trips_bytes_and_fingerprints() {
     }
 }
 
+/// A set of this size gets a digest of 4,096 parts, which is too fine for 100 permanent differences.
+#[test]
+fn first_repeat_into_a_large_copy_costs_few_fingerprints() {
+    let rng = &mut TestRng::seed_from_u64(1);
+    let events = history(140_000, 10, &[1]);
+    let mut simulator = mirror(once(), Profile::Strfry111.behaviour(), &events, rng);
+    for event in events.iter().step_by(1_400) {
+        simulator.local.store.publish(&note(event.created_at().0, 0));
+    }
+    assert_eq!(simulator.end(), End::Converged);
+    for bytes in 0..2 {
+        simulator.restart(once(), SECOND);
+        simulator.upstream.store.publish(&note(START_TIME, bytes));
+        assert_eq!((simulator.end(), simulator.counts().stored), (End::Converged, 1));
+        let fingerprints = simulator.upstream.fingerprints;
+        assert!(fingerprints < 1_000, "{fingerprints} fingerprints");
+    }
+}
+
 #[test]
 fn download_into_a_store_with_other_events_compares_only_what_has_changed() {
     let events = history(10_000, 10, &[1]);

@@ -15,6 +15,8 @@
 //! The new digest is computed before the old one is replayed and before anything is compared. An
 //! event that arrives later is therefore detected as a change in the next run.
 
+use std::mem::{replace, take};
+
 use serde::{Deserialize, Serialize};
 use zeolite_reconcile::{Body, Bound, Fingerprint, Range, Ranges, Sum, Writer};
 
@@ -61,12 +63,20 @@ pub(in crate::machine) struct RangeFingerprints {
     /// Fingerprints of finer ranges. Empty unless the set is large.
     #[serde(default, with = "base64_text")]
     detail: Vec<u8>,
+    /// The level between `message` and `detail`, if the ranges were split twice. The first run
+    /// cannot know how many differences will remain, so the next one may need only this level.
+    #[serde(default, with = "base64_text", skip_serializing_if = "Vec::is_empty")]
+    middle: Vec<u8>,
 }
 
 impl RangeFingerprints {
+    fn new(message: Vec<u8>) -> Self {
+        Self { message, detail: Vec::new(), middle: Vec::new() }
+    }
+
     /// Extracts the fingerprints from the local side's response to a [`mismatch`].
     pub(in crate::machine) fn of_local(response: &[u8]) -> Option<Self> {
-        fingerprints(ranges(response)).map(|message| Self { message, detail: Vec::new() })
+        fingerprints(ranges(response)).map(Self::new)
     }
 
     pub(in crate::machine) fn finest_message(&self) -> &[u8] {
@@ -79,6 +89,15 @@ impl RangeFingerprints {
 
     fn refinements(&self) -> u32 {
         self.finest().count().max(16).ilog(16) - 1
+    }
+
+    /// Drops the levels that were split more than `refinements_max` times.
+    fn coarsen(&mut self, refinements_max: u32) {
+        match refinements_max {
+            0 => *self = Self::new(take(&mut self.message)),
+            1 if !self.middle.is_empty() => self.detail = take(&mut self.middle),
+            _ => {}
+        }
     }
 }
 
@@ -120,8 +139,8 @@ impl ChangeDetector {
         refinements_max: u32,
         frame_bytes: usize,
     ) -> Self {
-        if let Some(earlier) = earlier.as_mut().filter(|_| refinements_max == 0) {
-            earlier.detail.clear();
+        if let Some(earlier) = &mut earlier {
+            earlier.coarsen(refinements_max);
         }
         let request_parts_max = frame_bytes / PART_BYTES_MAX - 1;
         Self { earlier, refinements_max, request_parts_max, ..Self::default() }
@@ -147,8 +166,7 @@ impl ChangeDetector {
                 if self.computed.is_some() {
                     return None;
                 }
-                self.computed =
-                    message.map(|message| RangeFingerprints { message, detail: Vec::new() });
+                self.computed = message.map(RangeFingerprints::new);
                 self.earlier.take_if(|_| self.stops_at_top);
                 match self.earlier.as_ref().map_or(0, RangeFingerprints::refinements) {
                     0 => self.measure_depth(response, 0),
@@ -164,7 +182,7 @@ impl ChangeDetector {
                 let Some(detail) = summarize(response).filter(|_| !is_truncated) else {
                     return self.locate_changes(Bound::ZERO);
                 };
-                computed.detail = detail;
+                computed.middle = replace(&mut computed.detail, detail);
                 self.whole_response = response.to_vec();
                 self.refine(wanted - 1)
             }
@@ -317,7 +335,7 @@ mod tests {
             let parts = detect(&items, None, frame_bytes).computed;
             assert!(detect(&items, parts.clone(), frame_bytes).changed.is_empty());
 
-            let removed = std::mem::replace(&mut items[0], item());
+            let removed = replace(&mut items[0], item());
             let changed = detect(&items, parts, frame_bytes).changed;
             let is_changed = |item: &&(u64, _)| changed.covers(Span::second(item.0));
             assert!(is_changed(&&removed) && is_changed(&&items[0]));
