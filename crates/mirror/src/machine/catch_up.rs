@@ -444,6 +444,9 @@ impl CatchUp {
             (Stage::VerifyUploads, PeerEvent::Lookup(event)) => {
                 ctx.transfers.read_back.handle_lookup(event)
             }
+            (Stage::VerifyUploads, PeerEvent::ProbeResult(probed)) => {
+                ctx.transfers.read_back.handle_probe(probed)
+            }
             (Stage::Order, PeerEvent::ProbeResult(probed)) => {
                 if let Some(refused) = order_check::ordering_violation(&probed) {
                     ctx.peer.known_mut().note_kindless_refusal(refused);

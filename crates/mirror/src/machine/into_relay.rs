@@ -274,11 +274,12 @@ impl DestinationRelay {
             PeerEvent::Lookup(event) => self.read_back.handle_lookup(event),
             PeerEvent::Page(event) => self.handle_page(event),
             PeerEvent::Session(event) => self.handle_session(event),
-            PeerEvent::ProbeResult(probed) => {
-                if let Some(Comparison { check: Some(check), .. }) = &mut self.comparison {
-                    check.handle_probe(probed, &self.peer);
+            PeerEvent::ProbeResult(probed) => match &mut self.comparison {
+                Some(Comparison { check: Some(check), .. }) => {
+                    check.handle_probe(probed, &self.peer)
                 }
-            }
+                _ => self.read_back.handle_probe(probed),
+            },
             PeerEvent::LoggedIn | PeerEvent::Gap => {
                 self.events.push_back(DestinationEvent::MayHaveNewEvents)
             }

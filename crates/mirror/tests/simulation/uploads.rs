@@ -191,6 +191,36 @@ fn public_events_that_are_accepted_and_dropped_count_as_rejected() {
 }
 
 #[test]
+fn dropped_profiles_and_articles_count_as_rejected_unless_the_relay_has_newer_versions() {
+    let mut factory = Factory::unsigned(1);
+    for kind in [0, 3, 10_002, 30_023] {
+        let mut version =
+            |age| parse(&factory.draft(0).kind(kind).at(START_TIME - age).tag(&["d", "x"]).build());
+        let (older, own, newer) = (version(30), version(20), version(10));
+        for (stored, dropped) in [(None, 1), (Some(&older), 1), (Some(&newer), 0)] {
+            for base in [Behaviour::default(), Behaviour::without_negentropy()] {
+                for_seeds(3, |rng| {
+                    let behaviour = Behaviour { silently_dropped: ids([&own]), ..base.clone() };
+                    let stored = stored.cloned();
+                    let settings = Settings { dir: Direction::Up, ..once() };
+                    let mut simulator = mirror(settings, behaviour.clone(), stored.as_slice(), rng);
+                    simulator.local.store.publish(&own);
+                    assert_eq!(simulator.end(), End::Converged);
+                    assert_eq!(simulator.counts().refused, dropped, "kind {kind}");
+
+                    let mut pair =
+                        Simulator::between_relays(once(), [Behaviour::default(), behaviour], rng);
+                    pair.upstream.store.publish(&own);
+                    let into = pair.into.as_mut().expect("a relay");
+                    stored.iter().for_each(|event| _ = into.store.publish(event));
+                    assert_eq!((pair.end(), pair.counts().blocked), (End::Converged, dropped));
+                });
+            }
+        }
+    }
+}
+
+#[test]
 fn dropped_events_are_uploaded_again_once_the_relay_stores_them() {
     let events = history(40, 10, &[1]);
     for_seeds(10, |rng| {

@@ -2,21 +2,26 @@
 //! event, as `shadowReject` does.
 //!
 //! Only events that no NIP-77 set has confirmed are checked. A sample of them is requested by id, and the rest only
-//! if a sampled event is missing.
+//! if a sampled event is missing. A missing replaceable event counts only if the relay has no newer version of it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use zeolite_client::PRIVATE_KINDS;
-use zeolite_proto::{Event, EventId, Kind, KindClass};
+use zeolite_proto::{Event, EventId, Filter, Kind, KindClass};
 
-use crate::machine::peer::{DownloadEvent, Peer};
+use crate::machine::peer::{DownloadEvent, Peer, ProbeResult};
 use crate::machine::recent_ids::RecentIds;
 
 /// The rejection reason reported for a silently dropped event.
 pub(in crate::machine) const DROPPED: &str = "accepted, and then not served";
 
 const SAMPLE_EVENTS: usize = 64;
+
+/// How many replaceable uploads can be sampled (about 2 MB of filters), and for how many missing
+/// ones a newer version is requested, at one round trip each.
+const REPLACEABLE_EVENTS_MAX: usize = 4096;
+const VERSION_PROBES_MAX: usize = 8;
 
 /// Maximum number of events checked in one catch-up: 8 MiB of ids.
 const UNCONFIRMED_MAX: usize = 256 * 1024;
@@ -42,6 +47,10 @@ pub(in crate::machine) struct ReadBack {
     exemptions: RecentIds,
     /// Accepted uploads still to be verified. Ids are hashes, so the lowest are a random sample.
     unconfirmed: BTreeSet<EventId>,
+    /// For each replaceable upload, a filter for the versions that make it obsolete.
+    newer_versions: BTreeMap<EventId, Filter>,
+    /// The missing event whose newer versions have been requested.
+    probed: Option<EventId>,
     step: Step,
     to_request: Vec<EventId>,
     missing: Vec<EventId>,
@@ -57,9 +66,13 @@ impl ReadBack {
         let kind = event.kind();
         if PRIVATE_KINDS.contains(&kind) || kind.is_ephemeral() {
             self.mark_hidden(&event.id());
-        } else if kind.class() == KindClass::Replaceable
-            || [Kind::DELETION, Kind::VANISH].contains(&kind)
-        {
+        } else if let Some(filter) = newer_versions_filter(event) {
+            self.exemptions.insert(&event.id(), Exemption::Obsolete as u8);
+            self.newer_versions.insert(event.id(), filter);
+            if self.newer_versions.len() > REPLACEABLE_EVENTS_MAX {
+                self.newer_versions.pop_last();
+            }
+        } else if [Kind::DELETION, Kind::VANISH].contains(&kind) {
             self.exemptions.insert(&event.id(), Exemption::Obsolete as u8);
         } else {
             self.exemptions.remove(&event.id());
@@ -87,12 +100,14 @@ impl ReadBack {
     /// Starts the check over, after its requests were cancelled.
     pub(in crate::machine) fn rewind(&mut self) {
         self.step = Step::Start;
+        self.probed = None;
         self.to_request = Vec::new();
         self.missing = Vec::new();
     }
 
     pub(in crate::machine) fn clear(&mut self) {
         self.unconfirmed.clear();
+        self.newer_versions.clear();
         self.rewind();
     }
 
@@ -106,21 +121,43 @@ impl ReadBack {
         }
     }
 
+    /// Lifts the probed event's exemption if the relay has no newer version.
+    pub(in crate::machine) fn handle_probe(&mut self, probed: ProbeResult) {
+        if let Some((id, filter)) =
+            self.probed.take().and_then(|id| self.newer_versions.remove_entry(&id))
+            && probed.is_ok_and(|events| !events.iter().any(|event| filter.matches(event.view())))
+        {
+            self.exemptions.remove(&id);
+        }
+    }
+
     /// Queues the next requests. Once the check is finished, returns the events that the relay has dropped.
     pub(in crate::machine) fn pump(&mut self, peer: &mut Peer) -> Option<Vec<EventId>> {
         loop {
             while self.to_request.pop_if(|id| peer.lookup.push(*id)).is_some() {}
-            if !peer.lookup.is_idle() {
+            if !peer.lookup.is_idle() || !peer.probe.is_idle() {
                 return None;
             }
             // Exempt events count as dropped only if a non-exempt event is missing too.
             let drops_events = self.missing.iter().any(|id| !self.exemptions.contains(id));
+            let mut candidates = self.missing.iter().take(VERSION_PROBES_MAX);
+            if !drops_events
+                && let Some((id, filter)) =
+                    candidates.find_map(|id| self.newer_versions.get_key_value(id))
+            {
+                self.probed = Some(*id);
+                peer.probe(filter.clone());
+                return None;
+            }
             let missing = take(&mut self.missing);
             match self.step {
                 Step::Start if !peer.rejects_ids_only => {
                     let unexcused =
                         self.unconfirmed.iter().filter(|id| !self.exemptions.contains(id));
                     self.to_request.extend(unexcused.take(SAMPLE_EVENTS));
+                    let replaceable =
+                        self.newer_versions.keys().filter(|id| self.unconfirmed.contains(id));
+                    self.to_request.extend(replaceable.take(SAMPLE_EVENTS));
                     self.step = Step::Sample;
                 }
                 Step::Sample if drops_events => {
@@ -136,4 +173,20 @@ impl ReadBack {
             }
         }
     }
+}
+
+/// A filter for a replaceable or addressable event and its newer versions. `None` for other kinds.
+fn newer_versions_filter(event: &Event) -> Option<Filter> {
+    let filter = match event.kind().class() {
+        KindClass::Regular | KindClass::Ephemeral => return None,
+        KindClass::Replaceable => Filter::new(),
+        // Relays disagree on whether an empty `#d` matches, so it is left out.
+        KindClass::Addressable => match event.tag_values("d").next() {
+            None | Some("") => Filter::new(),
+            Some(identifier) => Filter::new().tag('d', [identifier]),
+        },
+    };
+    Some(
+        filter.authors([event.pubkey()]).kinds([event.kind().0]).since(event.created_at()).limit(1),
+    )
 }
