@@ -40,6 +40,18 @@ class Strfry(Relay):
         (self.sandbox.directory / "strfry.conf").write_text(config)
         return self.sandbox.spawn([str(find_program("strfry")), "--config=strfry.conf", "relay"])
 
+
+class StrfryHidingMessages(Strfry):
+    name = "strfry+restrictedReadKinds"
+    settings = 'auth {\nrestrictedReadKinds = "4, 1059"\n}'
+
+    @classmethod
+    def why_absent(cls) -> str | None:
+        program = Path(find_program("strfry") or "")
+        if program.is_file() and b"restrictedReadKinds" not in program.read_bytes():
+            return "this strfry lacks the setting; use a build of its development branch"
+        return super().why_absent()
+
     def show_private_kinds(self) -> None:
         self.stop()
         self.settings = 'auth {\nrestrictedReadKinds = ""\n}'

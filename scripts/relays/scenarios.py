@@ -16,6 +16,7 @@ from others import (
     SdkAuthDm,
     SdkPaid,
     Strfry,
+    StrfryHidingMessages,
     StrfrySomeKinds,
 )
 from ours import Report, Run, Store, Zeolite, part_of
@@ -293,7 +294,7 @@ def late_deletion(relay: Relay) -> Iterator[Row]:
 
 
 def lifted_restriction(relay: Relay) -> Iterator[Row]:
-    assert isinstance(relay, Strfry)
+    assert isinstance(relay, StrfryHidingMessages)
     store = Store(relay.sandbox)
     public = history(20)
     private = [ME.sign(f"message {at}", 4, [["p", FRIEND.pubkey]], age_s=2 * DAY_S + at) for at in range(1200)]
@@ -322,5 +323,5 @@ SCENARIOS: dict[Scenario, list[type[Relay]]] = {
     late_deletion: [make for make in AS_SHIPPED if make is not Core],
     restore_refused: [SdkPaid],
     collect_notes: [StrfrySomeKinds],
-    lifted_restriction: [Strfry],
+    lifted_restriction: [StrfryHidingMessages],
 }
