@@ -8,7 +8,7 @@ use std::path::Path;
 use crate::limits::{CACHE_LINE_BYTES, PAGE_BYTES};
 
 /// Creates a directory that only its owner may enter, if there is none: stores hold private events.
-/// It [inherits its parent's owner](inherit_owner), and on Windows its parent's permissions.
+/// The directory [inherits its parent's owner](inherit_owner), and on Windows its parent's permissions.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     let mut builder = DirBuilder::new();
     #[cfg(unix)]
@@ -22,8 +22,8 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
 /// Gives a file that root has created to the owner of its directory, so that a relay running as that
 /// user can open it. Call it for every new file in a store.
 ///
-/// It never follows a symbolic link, and skips a file with several hard links. It does nothing where
-/// ownership cannot be changed.
+/// Symbolic links are never followed, and files with several hard links are skipped. Nothing happens
+/// where ownership cannot be changed.
 pub fn inherit_owner(path: &Path) {
     let _only_root_may = try_inherit_owner(path);
 }

@@ -9,7 +9,7 @@ use crate::tables::keys::{FIVE_BYTES_MAX, TimeIndexEntry};
 
 /// The entry after which a newest-first scan resumes. It need not exist.
 ///
-/// It includes the seq, because an event that was removed and stored again has one entry per seq,
+/// The seq is needed because an event that was removed and stored again has one entry per seq,
 /// and a scan may pause between them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TimeIndexPosition(TimeIndexEntry);

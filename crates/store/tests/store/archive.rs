@@ -126,8 +126,8 @@ fn archive_keeps_no_events_that_expire() {
 }
 
 /// A vanish request (NIP-62) purges the author's archived events and the gift wraps sent to them.
-/// They are hidden immediately, and deleted incrementally, resuming after a restart. The author's
-/// later events and other authors' events stay.
+/// The purge hides them immediately and deletes them incrementally, resuming after a restart. The
+/// author's later events and other authors' events stay.
 #[test]
 fn vanish_request_purges_the_authors_archived_events() {
     let factory = &mut Factory::unsigned(4);

@@ -38,7 +38,7 @@ pub(super) enum Traffic {
     Everyday,
     /// Long notes from the last few minutes, with a total size comparable to the size limit.
     Flood,
-    /// The same volume as `Flood`, but with timestamps from hours to months in the past.
+    /// Notes dated hours to months in the past, with a total size comparable to the size limit.
     History,
     /// Many versions of a few live streams.
     Updates,
