@@ -172,7 +172,7 @@ live-worlds SEEDS="10000":
 # Fuzzing and security
 # --------------------
 
-# Fuzz json, websocket, deflate, sha256 or record with AddressSanitizer, until interrupted or for SECONDS: `just fuzz json 600`; needs cargo-fuzz (`cargo install cargo-fuzz`), but not nightly Rust
+# Fuzz json, websocket, deflate, sha256 or record with AddressSanitizer, until interrupted or for SECONDS: `just fuzz json 600`; needs cargo-fuzz (`cargo install --locked cargo-fuzz`), but not nightly Rust
 [private]
 fuzz TARGET SECONDS="0" *LIBFUZZER_ARGS:
     crates/proto/fuzz/run.sh {{TARGET}} {{SECONDS}} {{LIBFUZZER_ARGS}}
@@ -197,7 +197,7 @@ fuzz-costs SECONDS="0":
 fuzz-all SECONDS="300": (fuzz-bip340 SECONDS) (fuzz-reconcile SECONDS) (fuzz-costs SECONDS)
     for target in json websocket deflate sha256 record; do crates/proto/fuzz/run.sh $target {{SECONDS}} || exit; done
 
-# Check Cargo.lock against the RustSec advisory database; needs cargo-audit (`cargo install cargo-audit`). Offline: `just audit --no-fetch --db DIR`
+# Check Cargo.lock against the RustSec advisory database; needs cargo-audit (`cargo install --locked cargo-audit`). Offline: `just audit --no-fetch --db DIR`
 [private]
 audit *ARGS:
     cargo audit {{ARGS}}
