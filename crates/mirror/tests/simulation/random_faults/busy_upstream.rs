@@ -84,7 +84,7 @@ fn repeat_sync_transfers_only_changes_and_finds_backdated_events() {
 fn private_events_that_keep_arriving_at_two_relays_are_no_failure() {
     let events = history(100, 10, &[1]);
     for shared in [&[], &events[99..]] {
-        for_seeds_including(&[890_692_078], 4, |rng| {
+        for_seeds_including(&[890_692_078, 245_966_019], 4, |rng| {
             let settings = Settings { dir: Direction::Both, ..once() };
             let relays = [(); 2].map(|()| Profile::Strfry.behaviour());
             let mut simulator = Simulator::between_relays(settings, relays, rng);
@@ -97,10 +97,12 @@ fn private_events_that_keep_arriving_at_two_relays_are_no_failure() {
             let into = simulator.into.as_ref().expect("a second relay");
             assert!(events.iter().all(|event| into.store.get(&event.id()).is_some()));
             // A set whose oldest event arrives while it is checked looks truncated, and is paginated.
-            let is_paginated =
-                shared.is_empty() && simulator.machine.progress().method == Some("req");
+            let is_paginated = simulator.machine.progress().method == Some("req");
+            assert!(shared.is_empty() || !is_paginated, "{}", describe(&simulator));
+            // The second relay's set is checked before every reconciliation.
+            let failed_first_check = is_paginated && simulator.counts().rounds == 0;
             // One reconciliation detects a difference, one syncs deletions, and one syncs the rest.
-            let expected = if is_paginated { 1 } else { 3 };
+            let expected = if failed_first_check { 1 } else { 3 };
             assert_eq!(simulator.counts().reconciliations, expected, "{}", describe(&simulator));
         });
     }
