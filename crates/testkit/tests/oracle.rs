@@ -1,9 +1,9 @@
 //! Tests the oracle store on example histories, and checks that arrival order doesn't matter.
 
-use rand::RngExt;
 use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, OracleOutcome, OracleStore, Universe, for_seeds, scaled};
+use zeolite_testkit::{Factory, OracleOutcome, OracleStore, TestRng, Universe, for_seeds, scaled};
 
 use OracleOutcome::{Deleted, Duplicate, Ephemeral, Expired, Stored, Superseded, Vanished};
 
@@ -301,7 +301,9 @@ fn random_histories_converge_in_any_order() {
 fn generator_covers_every_outcome_and_both_matching_and_empty_queries() {
     let mut outcomes = std::collections::HashMap::new();
     let (mut full, mut empty) = (0, 0);
-    for_seeds(50, |rng| {
+    // The thresholds below depend on the number of seeds, so `ZEOLITE_SEEDS` must not change it.
+    for seed in 0..scaled(50) {
+        let rng = &mut TestRng::seed_from_u64(seed);
         let mut universe = Universe::new(Factory::unsigned(rng.random()));
         let mut store = OracleStore::new(&[Universe::OWN_URL]);
         let now = Universe::now(rng);
@@ -313,7 +315,7 @@ fn generator_covers_every_outcome_and_both_matching_and_empty_queries() {
             let filters = universe.filters(rng);
             *(if store.query(&filters, now).is_empty() { &mut empty } else { &mut full }) += 1;
         }
-    });
+    }
     assert_eq!(outcomes.len(), 7, "{outcomes:?}");
     assert!(outcomes.values().all(|&n| n >= scaled(50)), "{outcomes:?}");
     assert!(full > scaled(100) && empty > scaled(100), "{full} answers, {empty} empty ones");
