@@ -3,6 +3,8 @@
 //!
 //!     freeze_store PROGRAM OUT.tar.zst
 //!
+//! If `zeolite-mirror` is next to `PROGRAM`, the store also gets that mirror's sync state.
+//!
 //! | in the archive | contents |
 //! |---|---|
 //! | `store/` | the directory of a relay that was killed, so its newest events are not in the index on disk |
@@ -14,7 +16,7 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
-use zeolite_testkit::{Factory, TestDir, eventually, id_of, now};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually, id_of, now};
 
 /// The example key pair from NIP-19, used for both the administrator and the relay.
 const SECRET: &str = "67dea2ed018072d675f5415ecfaed7d2597555e202d85b3d65ea4e58d2d92ffa";
@@ -35,8 +37,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [program, out] = &args[..] else {
         return Err("usage: freeze_store PROGRAM OUT.tar.zst".into());
     };
-    let program = fs::canonicalize(program)?.display().to_string();
-    let dir = TestDir::new(program.leak());
+    let program = fs::canonicalize(program)?;
+    let mirror = program.with_file_name("zeolite-mirror");
+    let dir = TestDir::new(program.display().to_string().leak());
     // Early releases have no archive, and the very first has no admin commands.
     let has_archive = dir.ok("export --help").stdout.contains("--archived");
     let methods = dir.run("admin --help").stdout;
@@ -46,6 +49,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if !methods.is_empty() {
         config += &format!("admin.pubkeys = [\"{PUBLIC}\"]\n");
+    }
+    if dir.ok("config").stdout.contains("\nevents_bytes_max") {
+        // With a size limit, the relay writes `eviction.json`.
+        config += "store.events_bytes_max = 1073741824\n";
     }
     dir.write("relay.toml", config);
 
@@ -65,6 +72,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     if methods.contains("createclaim") {
         invite(&dir, &mut factory);
+    }
+    if mirror.exists() {
+        save_sync_state(&dir, &mirror.display().to_string());
     }
 
     let relay = dir.serve("store --config relay.toml");
@@ -108,6 +118,17 @@ fn invite(dir: &TestDir, factory: &mut Factory) {
         assert!(is_member, "{text}");
     }
     dir.ok(&format!("admin --db store unallowpubkey {}", factory.pubkey(FORMER_GUEST)));
+}
+
+/// Syncs in both modes with a relay that has some of the store's events, so that none are added.
+fn save_sync_state(dir: &TestDir, mirror: &str) {
+    dir.ok("import sent.ndjson --db upstream");
+    let upstream = dir.serve("upstream");
+    for flags in ["--mode req", "--mode negentropy --dir both"] {
+        let line = format!("--from {} --db store --once {flags}", upstream.url);
+        let output = CommandOutput::of(&mut dir.command_of(mirror, &line));
+        assert_eq!(output.code, 0, "{line}: {output:?}");
+    }
 }
 
 /// Events covering every kind class and record encoding. Each round replaces earlier versions.
