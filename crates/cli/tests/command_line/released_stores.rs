@@ -206,7 +206,7 @@ fn roles_and_the_relays_key_outlive_administration_and_copies() {
 
 #[test]
 fn members_codes_roles_and_bans_from_older_releases_still_apply() {
-    ["8-4d834a8", "9-76b645e", "9-8f24512", "9-14d4c5a", "9-6a75f288"]
+    ["8-4d834a8", "9-76b645e", "9-8f24512", "9-14d4c5a", "9-6a75f288", "9-5d51d877"]
         .into_iter()
         .for_each(check_private_relay);
 }
@@ -235,7 +235,7 @@ fn check_private_relay(name: &str) {
 
 #[test]
 fn eviction_state_from_older_releases_is_preserved() {
-    ["9-14d4c5a", "9-6a75f288"].into_iter().for_each(check_eviction_file);
+    ["9-14d4c5a", "9-6a75f288", "9-5d51d877"].into_iter().for_each(check_eviction_file);
 }
 
 fn check_eviction_file(name: &str) {
@@ -251,7 +251,7 @@ fn check_eviction_file(name: &str) {
 
 #[test]
 fn mirror_resumes_from_sync_state_of_older_releases() {
-    ["9-14d4c5a", "9-6a75f288"].into_iter().for_each(check_sync_state);
+    ["9-14d4c5a", "9-6a75f288", "9-5d51d877"].into_iter().for_each(check_sync_state);
 }
 
 fn check_sync_state(name: &str) {
