@@ -180,17 +180,20 @@ fuzz TARGET SECONDS="0" *LIBFUZZER_ARGS:
 # Fuzz the batch signature verifier, until interrupted or for SECONDS; needs cargo-fuzz
 [private]
 fuzz-bip340 SECONDS="0":
-    cd crates/bip340-batch && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none batch -- -max_total_time={{SECONDS}}
+    mkdir -p target/fuzz/corpus/batch
+    cd crates/bip340-batch && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none batch ../../target/fuzz/corpus/batch fuzz/corpus/batch -- -max_total_time={{SECONDS}}
 
 # Fuzz the handling of NIP-77 messages, until interrupted or for SECONDS; needs cargo-fuzz
 [private]
 fuzz-reconcile SECONDS="0":
-    cd crates/reconcile && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none frames -- -max_total_time={{SECONDS}}
+    mkdir -p target/fuzz/corpus/frames
+    cd crates/reconcile && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none frames ../../target/fuzz/corpus/frames fuzz/corpus/frames -- -max_total_time={{SECONDS}}
 
 # Fuzz the store for events that cause the most work per byte, until interrupted or for SECONDS; needs cargo-fuzz
 [private]
 fuzz-costs SECONDS="0":
-    cd crates/store && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none costs -- -max_total_time={{SECONDS}}
+    mkdir -p target/fuzz/corpus/costs
+    cd crates/store && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none costs ../../target/fuzz/corpus/costs -- -max_total_time={{SECONDS}}
 
 # Run every fuzzer for SECONDS; needs cargo-fuzz
 [private]
