@@ -4,6 +4,9 @@ pub mod clock;
 pub mod crash;
 pub(crate) mod descriptors;
 pub mod escape;
+// Shared with the binaries, and not part of the stable API.
+#[doc(hidden)]
+pub mod identity;
 pub mod log;
 pub(crate) mod memory;
 pub mod permissions;

@@ -12,6 +12,8 @@ use anyhow::anyhow;
 use rustix::process::geteuid;
 use zeolite_store::DATA_FILE;
 
+use super::identity::user_name;
+
 const DENIED: &str = "Permission denied";
 const READ_ONLY: &str = "Read-only file system";
 const NOT_FOUND_PATTERNS: [&str; 4] =
@@ -104,14 +106,6 @@ fn file_of_another_user(db: &Path, user: u32) -> Option<(PathBuf, u32)> {
         let owner = file.metadata().ok()?.uid();
         (owner != user).then_some((file, owner))
     })
-}
-
-/// Looks up a user's name, falling back to the numeric uid, as is common in containers.
-fn user_name(user: u32) -> String {
-    let number = user.to_string();
-    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
-    let line = users.lines().find(|line| line.split(':').nth(2) == Some(number.as_str()));
-    line.and_then(|line| line.split(':').next()).map_or(number, str::to_owned)
 }
 
 #[cfg(test)]
