@@ -84,12 +84,12 @@ macro_rules! settings {
     (@default $form:expr, $default:expr) => {
         ($form.read)(&$crate::Value::from($default)).expect("the default is valid")
     };
-    ($(#[doc = $summary:literal])* pub struct $table:ident {
+    ($(#[$attribute:meta])* pub struct $table:ident {
         $($(#[doc = $help:literal])+ $name:ident: $type:ty $(= $default:expr)?, $form:expr $(=> $second:ident: $read:expr)?;)+
         $(fields { $($(#[doc = $about:literal])* $field:ident: $field_type:ty = $value:expr;)+ })?
         $(tables { $($inner:ident: $inner_type:ty;)+ })?
     }) => {
-        $(#[doc = $summary])*
+        $(#[$attribute])*
         #[derive(Clone, Debug, PartialEq)]
         pub struct $table {
             $($(#[doc = $help])+ pub $name: $type,)+
