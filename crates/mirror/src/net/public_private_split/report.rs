@@ -15,7 +15,7 @@ const PUBLIC_ONLY: &str = "anyone can read this relay, so the key is used to dow
     kinds, such as direct messages; any other events that require authentication are left out";
 
 const ADVICE: &str = "to copy them, make this relay private with auth.members_only = true; \
-    auth.make_public = true would publish them instead";
+    auth.republish = true would publish them instead";
 
 pub(super) struct LaneState {
     progress: watch::Receiver<Progress>,
