@@ -275,3 +275,49 @@ fn formerly_allowlisted_store_warns_until_make_public_is_set() {
         assert_eq!(warnings(&dir), "[]");
     }
 }
+
+const WEB_OF_TRUST_WARNING: &str = "read all that its members wrote";
+
+fn web_of_trust(steps: u32) -> String {
+    format!("{PRIVATE_SETTINGS}policy.follows_of = ['{PUBKEY}']\npolicy.follow_steps = {steps}\n")
+}
+
+#[test]
+fn private_store_that_gains_or_deepens_a_web_of_trust_warns_until_it_is_confirmed() {
+    let dir = dir_with_served_store(PRIVATE_SETTINGS);
+    dir.write("a.toml", web_of_trust(1));
+    dir.ok("import notes --db store --config a.toml");
+    let _relay = dir.serve("store --config a.toml");
+    let confirmed = |steps| web_of_trust(steps) + "auth.make_public = true";
+    for (command, configuration, warns) in [
+        ("reload", web_of_trust(1), true),
+        ("reload", PRIVATE_SETTINGS.to_owned(), false),
+        ("reload", web_of_trust(2), true),
+        ("reload", confirmed(1), false),
+        ("upgrade", web_of_trust(1), false),
+        ("reload", web_of_trust(2), true),
+        ("reload", web_of_trust(1), false),
+        ("reload", confirmed(2), false),
+        ("reload", web_of_trust(2), false),
+        ("reload", web_of_trust(1), false),
+        ("reload", web_of_trust(2), true),
+    ] {
+        dir.write("a.toml", &configuration);
+        dir.ok(&format!("{command} --db store"));
+        let problems = dir.ok("status --json --db store").json()["problems"].to_string();
+        assert_eq!(problems.contains("access_widened"), warns, "{configuration}: {problems}");
+        assert_eq!(problems.contains(WEB_OF_TRUST_WARNING), warns, "{configuration}: {problems}");
+    }
+}
+
+#[test]
+fn web_of_trust_causes_no_warning_unless_the_store_was_private_without_it() {
+    let public = web_of_trust(2).replace("auth.members_only = true", "");
+    for (before, after) in [("policy.authors_only = true", &public), ("", &web_of_trust(2))] {
+        let dir = dir_with_served_store(before);
+        dir.write("a.toml", after);
+        dir.ok("import notes --db store --config a.toml");
+        let _relay = dir.serve("store --config a.toml");
+        assert!(!warnings(&dir).contains(WEB_OF_TRUST_WARNING), "{after}");
+    }
+}

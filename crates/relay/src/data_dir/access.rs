@@ -39,6 +39,9 @@ struct Restrictions {
     members_only: bool,
     authors_only: bool,
     private_kinds: BTreeSet<u16>,
+    /// How deep the web of trust of a members-only store may reach. 0 means no web of trust.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    follow_steps: u32,
     /// The full `auth.private_kinds` of the last relay on this store. Empty if none has run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     served_kinds: Option<BTreeSet<u16>>,
@@ -52,16 +55,19 @@ impl Restrictions {
         members_only: true,
         authors_only: true,
         private_kinds: BTreeSet::new(),
+        follow_steps: 0,
         served_kinds: None,
         has_only_kinds: false,
     };
 
     fn of(config: &Config) -> Self {
         let added_kinds = &config.auth.private_kinds - &LoginTerms::default().private_kinds;
+        let follows_can_read = config.auth.members_only && !config.policy.follows_of.is_empty();
         Self {
             members_only: config.auth.members_only,
             authors_only: config.policy.authors_only,
             private_kinds: kind_numbers(&added_kinds),
+            follow_steps: if follows_can_read { config.policy.follow_steps } else { 0 },
             ..Self::default()
         }
     }
@@ -77,10 +83,16 @@ impl Restrictions {
     }
 
     fn union(self, other: Self) -> Self {
+        let follow_steps = match (self.members_only, other.members_only) {
+            (true, true) => self.follow_steps.min(other.follow_steps),
+            (true, false) => self.follow_steps,
+            (false, _) => other.follow_steps,
+        };
         Self {
             members_only: self.members_only || other.members_only,
             authors_only: self.authors_only || other.authors_only,
             private_kinds: &self.private_kinds | &other.private_kinds,
+            follow_steps,
             served_kinds: self
                 .served_kinds
                 .into_iter()
@@ -146,6 +158,10 @@ impl Restrictions {
             Err(_) => Ok(()),
         }
     }
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 fn kind_numbers<'a>(kinds: impl IntoIterator<Item = &'a Kind>) -> BTreeSet<u16> {
@@ -237,7 +253,7 @@ pub(crate) fn save_at_startup(
     save(config, store, moderation).unwrap_or_else(|error| Some(format!("{error:#}")))
 }
 
-/// Saves the restrictions. If the config looks lost, keeps the member restrictions and says why.
+/// Saves the restrictions. If the config looks wrong, keeps the member restrictions and says why.
 fn save(config: &Config, store: &Store, moderation: &Moderation) -> anyhow::Result<Option<String>> {
     let served_kinds = Some(kind_numbers(&config.auth.private_kinds));
     let mut current = Restrictions { served_kinds, ..Restrictions::of(config) };
@@ -245,13 +261,15 @@ fn save(config: &Config, store: &Store, moderation: &Moderation) -> anyhow::Resu
     if saved.is_none() && !current.is_worth_saving(store) && !has_members(&config.db, moderation) {
         return Ok(None);
     }
-    let warning = lost_config_warning(config, saved.as_ref(), moderation);
+    let warning = lost_config_warning(config, saved.as_ref(), moderation)
+        .or_else(|| web_of_trust_warning(config, saved.as_ref()?));
     if warning.is_some() {
         current.has_only_kinds =
             current.is_empty() && saved.as_ref().is_none_or(|saved| saved.has_only_kinds);
         let saved = saved.unwrap_or_default();
         current.members_only |= saved.members_only;
         current.authors_only |= saved.authors_only;
+        current.follow_steps = saved.follow_steps;
     }
     current.write(store);
     Ok(warning)
@@ -294,6 +312,25 @@ fn lost_config_warning(
     }
 }
 
+/// Warns if a members-only store gains a web of trust, or a deeper one, because members also read.
+fn web_of_trust_warning(config: &Config, saved: &Restrictions) -> Option<String> {
+    let steps = Restrictions::of(config).follow_steps;
+    if config.auth.make_public || !saved.members_only || steps <= saved.follow_steps {
+        return None;
+    }
+    let readers = if steps == 1 { "follow" } else { "follow, and everyone whom those follow," };
+    let undo = match saved.follow_steps {
+        0 => "remove policy.follows_of",
+        _ => "set policy.follow_steps = 1",
+    };
+    Some(format!(
+        "this store is for members only, and the web of trust lets everyone whom the keys in \
+         policy.follows_of {readers} read all that its members wrote. To keep them out, {undo}. If \
+         they are meant to read it, reload once with auth.make_public = true, and keep \
+         auth.members_only set"
+    ))
+}
+
 /// Whether the store shows signs of members. For `policy.authors`, the only sign is the relay key.
 fn has_members(dir: &Path, moderation: &Moderation) -> bool {
     moderation.guests().count() > 0
@@ -331,6 +368,10 @@ pub fn remember_access_in_copy(config: &Config, dir: &Path) -> anyhow::Result<()
 
 /// Marks a running relay's store as members-only, in case that release doesn't do so itself.
 pub(crate) fn remember_members_only(dir: &Path) -> anyhow::Result<()> {
+    // Adding to a relay's own record would forget the web of trust that it has accepted.
+    if read_json::<Restrictions>(dir, FILE).is_ok_and(|it| it.is_some_and(|it| it.members_only)) {
+        return Ok(());
+    }
     Restrictions::MEMBERS_ONLY.add_to_file(dir)
 }
 
