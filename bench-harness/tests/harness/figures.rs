@@ -199,17 +199,14 @@ fn scenario_that_strfry_does_not_support_is_published_with_dashes() {
 }
 
 #[test]
-fn only_the_initial_sync_over_the_slow_link_is_a_headline() {
+fn slow_link_is_no_headline() {
     let mut rows = Vec::new();
     for (case, seconds) in [("strfry", 9.0), ("zeolite, repeat", 1.0), ("strfry, repeat", 2.0)] {
         rows.push(sync_row("sync-slow", case, "zeolite", 0, seconds));
         rows.push(sync_row("sync-slow", case, "strfry", 0, 3.0));
     }
     let readme = regenerate_readme(PAGE, "sync-slow", &rows);
-    let lines: Vec<&str> = readme.lines().filter(|line| line.starts_with("| Slow link")).collect();
-    let expected = "| Slow link: initial NIP-77 sync from strfry, 700 events \
-                    | seconds | lower | 9.00 | 3.00 | - | 0.33 | 1 |";
-    assert_eq!(lines, [expected]);
+    assert!(!readme.contains("| Slow link"), "{readme}");
 }
 
 #[test]

@@ -3,9 +3,9 @@
 use anyhow::Context;
 
 use super::larger_than_ram::MEAN_EOSE;
-use super::plan::{DISK_APPS_SCENARIO, SLOW_SYNC_SCENARIO};
+use super::plan::DISK_APPS_SCENARIO;
 use super::queries::{CPU, requests};
-use super::tables::{Metric, RATE, RELAYS, Rows, SECONDS, rounded, rounded_or_dash};
+use super::tables::{Metric, RATE, RELAYS, Rows, rounded, rounded_or_dash};
 use super::writes::{PUBLISH_CASE, RATE_UNTIL_IDLE};
 use crate::reports::result_groups::Group;
 use crate::testbed::engine::STRFRY;
@@ -40,10 +40,6 @@ pub(super) fn lines(run: &[Group<'_>], rows: &Rows<'_>) -> anyhow::Result<Vec<St
             line(&workload, &rows.only_cases(&[STRFRY]), RATE, SYNC_MEASURE)
         }
         "sync-paged" => against_fastest_method(Rows::of(run, "sync").only_cases(&[STRFRY]), rows),
-        SLOW_SYNC_SCENARIO => {
-            let workload = format!("Slow link: initial NIP-77 sync from strfry, {events} events");
-            line(&workload, &rows.only_cases(&[STRFRY]), SECONDS, "seconds")
-        }
         DISK_APPS_SCENARIO => {
             let rows = rows.with_metric(MEAN_EOSE);
             let workload =
