@@ -30,6 +30,8 @@ macro_rules! series {
             pub(crate) problems: Problems,
             /// Events rejected by a full store, for eviction to read. Prometheus counters can't be.
             pub(crate) rejected_as_full: AtomicU64,
+            /// A readable copy of `evicted_bytes`, which is raised before the events are removed.
+            pub(crate) bytes_sent_to_eviction: AtomicU64,
             $($(#[doc = $help])+ pub(crate) $field: $series,)+
         }
 
@@ -43,6 +45,7 @@ macro_rules! series {
                     activity,
                     problems: Problems::default(),
                     rejected_as_full: AtomicU64::new(0),
+                    bytes_sent_to_eviction: AtomicU64::new(0),
                 }
             }
         }

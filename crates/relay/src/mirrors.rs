@@ -85,6 +85,13 @@ pub fn upload_warning(config: &Config, mirror: &Settings) -> Option<String> {
     Some(format!("only members may read this relay, and mirror {} {what}", mirror.name))
 }
 
+/// Returns a warning if the initial sync of the core's mirrors did not fit in its store.
+// Shared with the binaries, and not part of the stable API.
+#[doc(hidden)]
+pub fn size_limit_warning(core: &Core) -> Option<String> {
+    core.app().initial_syncs.warning()
+}
+
 /// A canonical string of what a mirror syncs. Omits `since` and `until`, which may be relative.
 pub(crate) fn describe(table: &Settings) -> String {
     let Settings { dir, follows, inboxes, restore, allow_private, live_only, .. } = table;

@@ -43,7 +43,7 @@ use self::signals::stop_on_signal;
 use self::start_lock::StartLock;
 pub use self::temporary::serve_temporarily;
 use self::temporary::{Lifetime, Temporary};
-use crate::config::Resolved;
+use crate::config::{Config, Resolved};
 use crate::data_dir::crash_marker::CrashMarker;
 use crate::data_dir::{access, store_options};
 use crate::http::accept::{Tls, listen, listen_for_metrics};
@@ -57,6 +57,7 @@ use crate::server::{Core, InheritedState, OpenStore, supervisor};
 use crate::system::log::Log;
 use crate::system::memory::{release_free_memory, tune_allocator};
 use crate::system::{permissions, systemd};
+use crate::upkeep::retention::size_limit::SizeUsage;
 
 /// A callback that rereads the configuration.
 pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
@@ -402,6 +403,7 @@ impl<'a> Service<'a> {
         report.extend(resolved.config.keep_restart_only_settings(old.listen, &old.db));
         let running = self.relay.as_ref().context("the relay has stopped")?;
         access::check(&resolved.config, running.core.store())?;
+        report.extend(self.eviction_warning(&resolved.config));
         let setup = Setup::load(resolved, &self.runtime)?;
         let config = setup.config();
         check_state_files(config)?;
@@ -446,6 +448,7 @@ impl<'a> Service<'a> {
     fn upgrade(&mut self) -> anyhow::Result<String> {
         ensure!(self.lifetime == Lifetime::Permanent, temporary::NO_UPGRADE_ERROR);
         check_store_file(&self.setup.config().db)?;
+        let warning = (self.load)().ok().and_then(|new| self.eviction_warning(&new.config));
         let mut successor = Successor::start()?;
         self.mirrors.stop();
         let (connections, store, start) = self.suspend()?;
@@ -462,7 +465,17 @@ impl<'a> Service<'a> {
             describe_pause(&connections, start)
         );
         self.successor = Some(successor);
-        Ok(report)
+        Ok(warning.into_iter().chain([report]).collect::<Vec<_>>().join("\n"))
+    }
+
+    /// Says how much will be evicted, if `new` changes the retention so that the store won't fit.
+    fn eviction_warning(&self, new: &Config) -> Option<String> {
+        let retention = new.rules().retention;
+        if retention == self.setup.config().rules().retention {
+            return None;
+        }
+        let usage = SizeUsage::of(self.relay.as_ref()?.core.store(), &retention).ok()??;
+        Some(format!("warning: {}", usage.excess_warning()?))
     }
 
     /// Runs the old process after an upgrade, terminating TLS for its remaining connections.

@@ -11,6 +11,7 @@ use crate::metrics::problems::Problem;
 use crate::mirrors::summary::MirrorSummary;
 use crate::server::AppState;
 use crate::system::clock;
+use crate::upkeep::retention::size_limit::SizeUsage;
 
 /// A running relay's report to the `status` command.
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,6 +49,9 @@ pub struct RelayStatus {
     /// With a size limit, the age in seconds of the oldest evictable event, ignoring the oldest 1%.
     #[serde(default)]
     pub history_s: Option<u64>,
+    /// The size limit in force, and its use. `None` without a limit, and from older releases.
+    #[serde(default)]
+    pub size_limit: Option<SizeUsage>,
 }
 
 impl HttpState {
@@ -69,6 +73,7 @@ impl HttpState {
             unapplied_settings: Vec::new(),
             config_error: None,
             history_s: history_since.map(|since| clock::steady().0.saturating_sub(since.0)),
+            size_limit: SizeUsage::current(&app.store, &app.policy, &app.metrics),
             policy_refusals: Vec::new(),
         }
     }

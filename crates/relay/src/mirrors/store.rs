@@ -22,7 +22,7 @@ use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, Prefix, Reason, Times
 use zeolite_session::Publisher;
 use zeolite_store::{ReadError, Store};
 
-use self::initial_sync::InitialSync;
+use self::initial_sync::{InitialBatch, InitialSync};
 use super::core_link::{CoreLink, Leases};
 use super::upload_feed;
 use crate::config::Config;
@@ -33,7 +33,6 @@ use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, PLUGIN_CHUNKS_QUEUED_MAX, VE
 use crate::server::{AppState, Core, InheritedState};
 use crate::system::clock;
 use crate::upkeep::members::await_current_members;
-use crate::upkeep::retention::ImportGuard;
 
 /// A relay core as a mirror's local side. Downloaded events go through its ingest pipeline.
 #[derive(Clone)]
@@ -66,7 +65,7 @@ struct SubmittedBatch {
     rejections: Vec<Option<Outcome>>,
     /// The pending outcomes of the queued events.
     queued_outcomes: BatchOutcomes,
-    import: Option<ImportGuard>,
+    initial: Option<InitialBatch>,
 }
 
 impl MirroredStore {
@@ -159,13 +158,16 @@ impl MirroredStore {
         }
         let count = events.len();
         async move {
-            let Some(SubmittedBatch { rejections, queued_outcomes, import: _until_stored }) =
-                submitted
-            else {
+            let Some(SubmittedBatch { rejections, queued_outcomes, initial }) = submitted else {
                 return vec![Outcome::Failed; count];
             };
             // If the outcomes never arrive, report the queued events as failed.
-            merge_outcomes(rejections, queued_outcomes.all().await.unwrap_or_default())
+            let outcomes =
+                merge_outcomes(rejections, queued_outcomes.all().await.unwrap_or_default());
+            if let Some(batch) = initial {
+                batch.end(&outcomes);
+            }
+            outcomes
         }
     }
 
@@ -208,11 +210,11 @@ impl MirroredStore {
         }
         let verification =
             verification.select((0..events.len()).filter(|at| rejections[*at].is_none()));
-        let import =
-            self.initial_sync.as_ref().and_then(|sync| sync.begin_batch(app.journal.as_ref()?));
+        let sync = self.initial_sync.as_ref();
+        let initial = sync.and_then(|sync| sync.begin_batch(app, &policy, events, &rejections));
         let queued_outcomes =
             app.ingest.submit_mirrored(accepted, verification, &self.upstream, admitted_at).await;
-        SubmittedBatch { rejections, queued_outcomes, import }
+        SubmittedBatch { rejections, queued_outcomes, initial }
     }
 }
 

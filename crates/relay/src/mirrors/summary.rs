@@ -53,6 +53,9 @@ pub struct MirrorSummary {
     /// Configured upstreams first, then discovered ones ordered by how many people use them.
     #[serde(default)]
     pub upstreams: Vec<UpstreamSummary>,
+    /// Whether the mirror uploads events as they arrive, but none that were stored before.
+    #[serde(default)]
+    pub uploads_live_only: bool,
 }
 
 /// The totals of a collector. [`Collection`] explains them.
@@ -167,6 +170,7 @@ impl MirrorSummary {
             notes: notes.map(describe).collect(),
             collector: None,
             upstreams: Vec::new(),
+            uploads_live_only: mirror.settings.live_only && mirror.settings.dir.is_up(),
         };
         if let Some(collection) = &progress.collection {
             summary.collector = Some(CollectorSummary::new(collection));

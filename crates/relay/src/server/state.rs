@@ -35,7 +35,7 @@ use crate::live::recent_events::EphemeralCount;
 use crate::metrics::Metrics;
 use crate::query::reconcile::Reconciliations;
 use crate::query::{EphemeralSource, InlineQueries, QueryContext, QueryScheduler, StepCounter};
-use crate::upkeep::retention::Journal;
+use crate::upkeep::retention::{InitialSyncs, Journal};
 
 /// The state shared by connections, HTTP requests and mirrors. It keeps the store open.
 pub struct AppState {
@@ -75,6 +75,7 @@ pub struct AppState {
     pub(crate) policy: Arc<PolicyState>,
     /// Records when events arrived, for eviction. `None` unless the store has had a size limit.
     pub(crate) journal: Option<Arc<Journal>>,
+    pub(crate) initial_syncs: Arc<InitialSyncs>,
     /// The storage quota for non-members. `None` if anyone may write.
     pub(crate) non_member_quota: Option<Arc<NonMemberQuota>>,
     /// Set while all events are rejected because the write policy plugin is failing.
@@ -120,6 +121,7 @@ impl AppState {
         };
         let needs_journal = config.store.events_bytes_max.is_some() || Journal::exists(&store);
         let journal = needs_journal.then(|| Arc::new(Journal::open(&store)));
+        let initial_syncs = Arc::new(InitialSyncs::new(&store, &policy, metrics));
         let owners = config.admin.pubkeys.iter().filter(|_| config.policy.authors_only);
         let preloader = Preloader::new(Arc::clone(queue), &store, usable_memory::bytes());
         Ok(Self {
@@ -155,6 +157,7 @@ impl AppState {
             conversations: Arc::clone(&inherited.conversations),
             policy,
             journal,
+            initial_syncs,
             plugin_rejects_all: Arc::default(),
             non_member_quota: non_member_quota.map(Arc::new),
             metrics: Arc::clone(metrics),

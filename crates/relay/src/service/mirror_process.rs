@@ -15,6 +15,7 @@ use super::control::{ControlSocket, MirrorSummary, PolicyRefusal, Problem, Reque
 use crate::http::Monitor;
 use crate::mirrors::{MirrorStatus, is_connected};
 use crate::server::Core;
+use crate::upkeep::retention::size_limit::SizeUsage;
 
 /// What `status` shows of a running `zeolite-mirror`. Other releases read it, so all fields have defaults.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -29,6 +30,7 @@ pub struct MirrorProcess {
     pub mirrors: Vec<MirrorSummary>,
     pub policy_refusals: Vec<PolicyRefusal>,
     pub problems: Vec<Problem>,
+    pub size_limit: Option<SizeUsage>,
 }
 
 impl MirrorProcess {
@@ -51,6 +53,7 @@ impl StatusSocket {
     pub fn open(core: &Core, mirrors: Vec<MirrorStatus>) -> Self {
         let metrics = Arc::clone(&core.app().metrics);
         let refusals = Arc::clone(&core.inherited().policy_refusals);
+        let (store, policy) = (core.store().clone(), Arc::clone(&core.app().policy));
         let monitor = Monitor::new(&metrics, Some(core), None);
         let answer = move |request: Request| {
             let Request::Status = request else { bail!("zeolite-mirror answers only `status`") };
@@ -63,6 +66,7 @@ impl StatusSocket {
                 mirrors: mirrors.iter().map(MirrorSummary::standalone).collect(),
                 policy_refusals: refusals.list(),
                 problems: metrics.problems.list().into_iter().map(with_mirror_remedy).collect(),
+                size_limit: SizeUsage::current(&store, &policy, &metrics),
             }))
         };
         let listener = ControlSocket::Mirror.listen(&core.config().db);

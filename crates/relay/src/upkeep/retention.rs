@@ -19,6 +19,10 @@ mod eviction;
 mod flood;
 mod flood_check;
 mod history_span;
+mod initial_syncs;
+// Shared with the binaries, and not part of the stable API.
+#[doc(hidden)]
+pub mod intake;
 mod journal;
 mod order;
 mod priority_keys;
@@ -26,6 +30,9 @@ mod problems;
 mod rank_scan;
 mod ranker;
 mod schedule;
+// Shared with the binaries, and not part of the stable API.
+#[doc(hidden)]
+pub mod size_limit;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -44,6 +51,7 @@ use zeolite_store::{
 use self::disk_pressure::DiskSpace;
 use self::eviction::Evictor;
 pub(crate) use self::flood_check::FloodCheck;
+pub(crate) use self::initial_syncs::InitialSyncs;
 use self::journal::EvictionState;
 pub(crate) use self::journal::{ImportGuard, Journal};
 pub(crate) use self::priority_keys::CollectedAuthors;

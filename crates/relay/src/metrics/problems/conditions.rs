@@ -70,6 +70,10 @@ conditions! {
     /// The size limit is higher than the disk can hold.
     SizeLimitTooHigh: Warning = "size_limit_too_high",
         "Remove other files from the disk, enlarge it, or raise `store.map_bytes` if it is set.";
+    /// The relay started with a store well over its size limit, or a mirror's initial sync did not fit.
+    SizeLimitTooLow: Warning = "size_limit_too_low",
+        "To keep these events, raise `store.events_bytes_max` and reload. Mirrors then fetch them \
+         again; other evicted events need a backup or an import.";
     /// The store has no size limit, and less than a tenth of its capacity is left.
     StoreNearlyFull: Warning = "store_nearly_full",
         "Free disk space, or set `store.events_bytes_max` and reload. The limit evicts old \

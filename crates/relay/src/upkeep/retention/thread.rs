@@ -19,6 +19,7 @@ use super::priority_keys::PriorityKeys;
 use super::problems::EvictionProblems;
 use super::ranker::Ranker;
 use super::schedule::PassSchedule;
+use super::size_limit::SizeUsage;
 use super::watermark::EvictionWatermark;
 use super::{
     Cause, CollectedAuthors, Context, EvictedIdsHandover, Journal, Pass, Report, Slice, Start,
@@ -128,6 +129,7 @@ impl RetentionThread {
             problem_counts: EvictionProblems::default(),
             exempt_excess: 0,
         };
+        self.report_initial_excess();
         loop {
             let schedule = self.run_pass(&mut state, &|pause| self.wait_enforcing_quota(pause));
             if !self.await_next_pass(&mut state, &schedule) {
@@ -143,6 +145,17 @@ impl RetentionThread {
                      removes the rest"
                 );
             }
+        }
+    }
+
+    /// Warns if the store starts further over its limit than a running relay lets it get, as it does
+    /// after the limit was lowered.
+    fn report_initial_excess(&self) {
+        if let Some(usage) = SizeUsage::current(&self.store, &self.policy, &self.metrics)
+            && usage.used_bytes > usage.bytes_max + usage.bytes_max / SIZE_LIMIT_OVERSHOOT_DIVISOR
+            && let Some(warning) = usage.excess_warning()
+        {
+            self.metrics.problems.report_incident(Condition::SizeLimitTooLow, warning);
         }
     }
 
@@ -399,6 +412,7 @@ impl RetentionThread {
         }
         if slice.cause == Cause::Size {
             floor.raise(&slice)?;
+            self.metrics.bytes_sent_to_eviction.fetch_add(slice.bytes, Ordering::Relaxed);
         }
         AdmitterInput::send_and_wait(&self.admitter, |done| match slice.cause {
             Cause::Archive => AdmitterInput::WipeArchive { parts: slice.archived, done },

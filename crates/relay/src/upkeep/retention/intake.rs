@@ -1,0 +1,100 @@
+//! Decides whether an import or a mirror's initial sync fits in the store.
+//!
+//! It does not fit if it makes the store start evicting, or if its own events will not be kept. A
+//! full store that makes space for recent events by evicting older ones is working as intended.
+
+use zeolite_policy::{Fate, Policy, Retention};
+use zeolite_proto::{EventRef, Outcome, Timestamp};
+use zeolite_store::event_bytes;
+
+use super::ranker::{is_replaceable, is_user_data};
+use super::size_limit::SizeUsage;
+
+/// What retention needs to know about a set of incoming events.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Intake {
+    /// The size of the events that count toward the size limit.
+    pub evictable_bytes: u64,
+    /// The number of events that retention rejected.
+    rejected_events: u64,
+    /// The size of the events that were rejected because the store has evicted newer ones.
+    rejected_bytes: u64,
+    /// The earliest date among the events that are evicted by their own date.
+    oldest: Option<Timestamp>,
+    /// Set if some of the events are known to be next in line for eviction, whatever their dates.
+    pub is_next_to_evict: bool,
+    /// The number of events that are older than a retention rule allows.
+    pub too_old_events: u64,
+    /// The age of the oldest of them, in seconds.
+    pub too_old_age_s: u64,
+}
+
+impl Intake {
+    /// Describes one event.
+    pub fn of(event: EventRef<'_>, retention: &Retention, now: Timestamp) -> Self {
+        match retention.fate(event, now) {
+            Fate::TooOld(_) => Self {
+                too_old_events: 1,
+                too_old_age_s: now.0.saturating_sub(event.created_at().0),
+                ..Self::default()
+            },
+            Fate::Free if retention.bytes_max.is_some() => {
+                let is_new_wrap = event.kind().is_gift_wrap() && !event.is_older(0, now);
+                let has_own_date = !is_new_wrap && !is_replaceable(event) && !is_user_data(event);
+                Self {
+                    evictable_bytes: event_bytes(event),
+                    oldest: has_own_date.then(|| event.created_at()),
+                    ..Self::default()
+                }
+            }
+            Fate::Free | Fate::Kept => Self::default(),
+        }
+    }
+
+    /// Describes an event that was rejected with `outcome`. Empty unless retention is the reason.
+    pub fn of_rejected(
+        event: EventRef<'_>,
+        outcome: &Outcome,
+        policy: &Policy,
+        now: Timestamp,
+    ) -> Self {
+        if policy.judge_age(event, now).map_err(Outcome::refused).err().as_ref() != Some(outcome) {
+            return Self::default();
+        }
+        let intake = Self::of(event, &policy.rules.retention, now);
+        Self { rejected_events: 1, rejected_bytes: intake.evictable_bytes, ..intake }
+    }
+
+    /// Adds an event to the set, if the store holds it or retention has rejected it.
+    pub fn record(&mut self, event: Self, outcome: &Outcome) {
+        if event.rejected_events > 0 || matches!(outcome, Outcome::Stored | Outcome::Duplicate) {
+            self.merge(event);
+        }
+    }
+
+    /// Adds other events to the set.
+    pub fn merge(&mut self, other: Self) {
+        self.evictable_bytes += other.evictable_bytes;
+        self.rejected_events += other.rejected_events;
+        self.rejected_bytes += other.rejected_bytes;
+        self.oldest = self.oldest.into_iter().chain(other.oldest).min();
+        self.is_next_to_evict |= other.is_next_to_evict;
+        self.too_old_events += other.too_old_events;
+        self.too_old_age_s = self.too_old_age_s.max(other.too_old_age_s);
+    }
+
+    /// If the events did not fit, returns the size that the store would have with nothing evicted.
+    /// `before` and `after` are measurements from before and after the events were stored.
+    pub fn needed_bytes(&self, before: &SizeUsage, after: &SizeUsage) -> Option<u64> {
+        let lost_bytes =
+            after.evicted_bytes.saturating_sub(before.evicted_bytes) + self.rejected_bytes;
+        let is_evicting = lost_bytes > 0 || after.used_bytes > after.bytes_max;
+        let loses_own_events = self.rejected_bytes > 0
+            || self.is_next_to_evict
+            || self.evictable_bytes > after.bytes_max
+            || self.oldest.is_some_and(|oldest| Some(oldest.0) <= after.watermark);
+        (is_evicting && (loses_own_events || !before.is_full()))
+            .then(|| (after.used_bytes + lost_bytes).max(after.bytes_max))
+    }
+}
