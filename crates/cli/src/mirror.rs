@@ -24,7 +24,9 @@ use zeolite_relay::Monitor;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::is_for_members;
 use zeolite_relay::metrics::Metrics;
-use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, mirror_into, upload_warning};
+use zeolite_relay::mirrors::{
+    MirrorStatus, MirroredStore, mirror_into, size_limit_warning, upload_warning,
+};
 use zeolite_relay::server::{Core, Role};
 use zeolite_relay::service::mirror_process::StatusSocket;
 use zeolite_relay::system::log::Log;
@@ -84,8 +86,10 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
         }
         let target = |mirror: &Settings| Ok(Target::Store(MirroredStore::new(&core, mirror)));
         let ended = run.run_to_completion(mirrors, target, core.runtime(), Some(&core));
+        let size_warning = size_limit_warning(&core);
         // Dropping the core commits pending writes, which must precede the summary.
         drop(core);
+        size_warning.iter().for_each(terminal::warn);
         return ended?.report();
     }
     // `--into` and `--dry-run` don't write to the store, so they need only a runtime.
