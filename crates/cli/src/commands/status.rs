@@ -10,6 +10,7 @@ use zeolite_relay::service::control::{
     RunningRelay, Severity, UpstreamSummary,
 };
 use zeolite_relay::service::mirror_process::MirrorProcess;
+use zeolite_relay::upkeep::retention::size_limit::{SizeUsage, history_s};
 
 use super::restore_lines::{restore_lines, time_left};
 use super::store::open_to_read;
@@ -22,7 +23,8 @@ const UPSTREAM_LINES_MAX: usize = 20;
 const FOLLOWS_SHOWN_MAX: usize = 5;
 
 pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
-    let stats = open_to_read(config)?.stats()?;
+    let store = open_to_read(config)?;
+    let stats = store.stats()?;
     let relay = RunningRelay::find(&config.db)?.map(|relay| relay.status());
     let status = relay.as_ref().and_then(|status| status.as_ref().ok());
     let has_mirror = relay.is_none() && MirrorProcess::is_running(&config.db)?;
@@ -38,6 +40,14 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
     let config_drift = status.and_then(|status| config_drift(status, config));
     let problems = status.map_or(&[][..], |status| &status.problems);
     let db = config.db.display().to_string();
+    // Read errors are left for `check` and the relay's problems to explain.
+    let retention = config.rules().retention;
+    let history_s = history_s(&store, &retention).unwrap_or_default();
+    let size_limit = match (status, &mirror) {
+        (Some(status), _) if !is_limit_unreported(status) => status.size_limit,
+        (_, Some(MirrorProcess { size_limit: Some(usage), .. })) => Some(*usage),
+        _ => SizeUsage::of(&store, &retention).unwrap_or_default(),
+    };
     if is_json {
         terminal::print(json!({
             "running": relay.is_some(),
@@ -48,6 +58,9 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
             "db": db,
             "events": stats.events,
             "file_bytes": stats.file_bytes,
+            "limit_bytes": size_limit.map(|usage| usage.bytes_max),
+            "limit_used_bytes": size_limit.map(|usage| usage.used_bytes),
+            "history_s": history_s,
             "relay": status,
             "mirror": mirror,
         }))?;
@@ -68,7 +81,8 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         lines.extend(config_drift.map(|text| ("config", text)));
         lines.push(("events", HumanCount(stats.events).to_string()));
         lines.push(("size", format!("{} in {db}", HumanBytes(stats.file_bytes))));
-        if let Some(seconds) = status.and_then(|status| status.history_s) {
+        lines.push(("limit", describe_limit(size_limit)));
+        if let Some(seconds) = history_s {
             lines.push(("history", format!("reaches back {:.1} days", seconds as f64 / 86_400.0)));
         }
         lines.extend(status.iter().flat_map(|status| &status.mirrors).flat_map(mirror_lines));
@@ -88,6 +102,18 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         }
     }
     Ok(if fault.is_none() { Exit::Done } else { Exit::Findings })
+}
+
+/// Whether the configuration has to supply the size limit, which older releases don't report.
+fn is_limit_unreported(status: &RelayStatus) -> bool {
+    status.size_limit.is_none()
+        && !status.unapplied_settings.iter().any(|key| key == "store.events_bytes_max")
+}
+
+fn describe_limit(usage: Option<SizeUsage>) -> String {
+    let Some(SizeUsage { bytes_max, used_bytes, .. }) = usage else { return "none".to_owned() };
+    let percent = used_bytes * 100 / bytes_max.max(1);
+    format!("{} of {} used ({percent}%)", HumanBytes(used_bytes), HumanBytes(bytes_max))
 }
 
 /// Queries the mirror's status. If it doesn't respond, returns a status with only `fault` set.
