@@ -43,7 +43,18 @@ pub(super) fn describe(answers: &Answers, deployment: &Deployment) -> String {
             "Add {url} to your Nostr app, then watch the initial sync:\n     {program} status"
         ),
     };
-    let mut text = format!("Wrote {}. Next:\n", deployment.file.display());
+    let size_limit = match answers.purpose {
+        RelayPurpose::Public => format!(
+            "The size limit (store.events_bytes_max) is {}. Above it, the oldest events are \
+             evicted, including imported ones.",
+            deployment.size_limit
+        ),
+        RelayPurpose::Private | RelayPurpose::Personal => {
+            "There is no size limit (store.events_bytes_max), so the store can fill the disk."
+                .to_owned()
+        }
+    };
+    let mut text = format!("{size_limit}\nWrote {}. Next:\n", deployment.file.display());
     for (step, number) in [Some(start), network_step(&answers.route, deployment), Some(last)]
         .into_iter()
         .flatten()
