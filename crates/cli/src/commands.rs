@@ -6,6 +6,7 @@ mod check;
 mod config_fallback;
 mod delete;
 mod disk;
+mod eviction_notice;
 mod export;
 mod filters;
 mod import;

@@ -18,6 +18,7 @@ mod local;
 mod lookahead;
 mod remote;
 mod scan;
+mod size_check;
 mod tally;
 
 use std::collections::BTreeSet;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use anyhow::Context;
 use indicatif::ProgressBar;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -36,11 +38,12 @@ use tokio_util::sync::CancellationToken;
 use self::chunk::{Chunk, Chunker};
 use self::input::{PrivateFiles, Reader};
 use self::scan::Scanner;
+use self::size_check::SizeCheck;
 use self::tally::{InputProblem, Tally};
 use super::{Exit, disk, terminal};
 use crate::args::ImportArgs;
 use zeolite_relay::config::Config;
-use zeolite_relay::service::control::RunningRelay;
+use zeolite_relay::service::control::{RelayStatus, RunningRelay};
 use zeolite_relay::system::{default_pool_size, lower_thread_priority, tune_allocator_for_pools};
 
 /// Maximum chunks to read ahead, so that the workers stay busy during a slow commit.
@@ -52,6 +55,9 @@ const QUEUE_BYTES_MAX: usize = 44 << 20;
 
 /// Extra workers, which run while others wait for the disk.
 const EXTRA_WORKERS: usize = 2;
+
+/// How long a user at a terminal has to cancel an import that a mirror would forward.
+const FORWARDING_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
     run_until(args, config, "run the command again with --private", terminal::stop_on_signal)
@@ -78,12 +84,23 @@ pub(super) fn run_until(
     if args.files.iter().any(|path| path.as_os_str() == input::STDIN) && io::stdin().is_terminal() {
         terminal::say("reading events from standard input; end with Ctrl-D");
     }
+    let relay = if args.to.is_none() { RunningRelay::find(&config.db)? } else { None };
+    let status = relay.as_ref().and_then(|relay| relay.status().ok());
+    if status.as_ref().is_some_and(warn_of_forwarding) && io::stderr().is_terminal() {
+        terminal::say(format_args!("starting in {FORWARDING_DELAY:?}; press Ctrl-C to cancel"));
+        let delay = async { tokio::time::sleep(FORWARDING_DELAY).await };
+        if runtime.block_on(stop.run_until_cancelled(delay)).is_none() {
+            return Ok(Exit::Interrupted);
+        }
+    }
+    let size_check = args.to.is_none().then(|| SizeCheck::begin(config, status.as_ref()));
+    let config = size_check.as_ref().map_or(config, |check| &check.config);
     let import = Import { args, config, stop, bar: progress_bar(args) };
     let ended = runtime.block_on(async {
         match &args.to {
             Some(url) => remote::run(&import, url).await,
-            None => match RunningRelay::find(&config.db)? {
-                Some(relay) => control_socket::run(&import, &relay).await,
+            None => match &relay {
+                Some(relay) => control_socket::run(&import, relay).await,
                 None => local::run(&import),
             },
         }
@@ -96,7 +113,30 @@ pub(super) fn run_until(
     };
     let mut ended = ended.map_err(explain)?;
     ended.result = ended.result.map_err(explain);
-    report(ended, &import, private_advice, start)
+    // After a failed write, the reader may still hold the store.
+    let size_check = size_check.as_ref().filter(|_| ended.result.is_ok());
+    let intake = ended.tally.intake;
+    let exit = report(ended, &import, private_advice, start);
+    let Some(size_check) = size_check else { return exit };
+    let warnings = size_check.finish(&intake, relay.as_ref());
+    warnings.iter().flatten().for_each(terminal::warn);
+    let exit = exit?;
+    let warnings = warnings.context("cannot tell whether the store will keep the events")?;
+    Ok(if exit == Exit::Done && !warnings.is_empty() { Exit::Findings } else { exit })
+}
+
+/// Warns of each live-only mirror that would upload the imported events. False if there is none.
+fn warn_of_forwarding(status: &RelayStatus) -> bool {
+    let mirrors = Vec::from_iter(status.mirrors.iter().filter(|mirror| mirror.uploads_live_only));
+    for mirror in &mirrors {
+        terminal::warn(format_args!(
+            "the live-only mirror {} will forward the imported events that match its filter, \
+             including direct messages. To prevent that, remove its [[mirror]] table and reload \
+             before you import",
+            mirror.name
+        ));
+    }
+    !mirrors.is_empty()
 }
 
 /// Ctrl-C also kills the process that feeds a pipe, so the input may end before the signal has been

@@ -2,8 +2,8 @@
 
 use anyhow::Context;
 use bip340_batch::Verifier;
-use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventParser, Outcome, UnhashedEvent, Verified};
+use zeolite_policy::{Policy, Retention};
+use zeolite_proto::{Event, EventParser, Outcome, Timestamp, UnhashedEvent, Verified};
 use zeolite_session::Publisher;
 use zeolite_store::{Duplicates, Store};
 
@@ -17,6 +17,7 @@ use zeolite_relay::data_dir::policy::PolicyState;
 use zeolite_relay::data_dir::retention_floor;
 use zeolite_relay::system::clock::now;
 use zeolite_relay::upkeep::members::ContactLists;
+use zeolite_relay::upkeep::retention::intake::Intake;
 
 /// Smaller stores usually fit in the page cache, where preloading would only duplicate lookups.
 const PRELOADED_STORE_BYTES_MIN: usize = 2 << 30;
@@ -31,6 +32,7 @@ pub(super) struct CheckedChunk<E> {
 pub(super) struct Prechecks {
     config: Config,
     publisher: Publisher<'static>,
+    retention: Retention,
     /// Set only with `--policy`.
     policy: Option<(Policy, Store)>,
 }
@@ -40,7 +42,8 @@ impl Prechecks {
         // Only its author may publish a protected event (NIP-70), unless the input is trusted.
         let is_trusted = import.args.protected || import.args.no_verify;
         let publisher = if is_trusted { Publisher::Trusted } else { Publisher::Carrier };
-        Self { config: import.config.clone(), publisher, policy: None }
+        let retention = import.config.rules().retention;
+        Self { config: import.config.clone(), publisher, retention, policy: None }
     }
 
     /// Adds the policy that a relay with this configuration and store would apply.
@@ -54,13 +57,21 @@ impl Prechecks {
         Ok(())
     }
 
-    fn for_chunk(&self) -> EventGate<'_> {
+    fn for_chunk(&self) -> ChunkChecks<'_> {
         let gate = EventGate::new(&self.config, self.publisher);
-        match &self.policy {
+        let gate = match &self.policy {
             Some((policy, store)) => gate.with_policy(policy, store),
             None => gate,
-        }
+        };
+        ChunkChecks { gate, prechecks: self, now: now() }
     }
+}
+
+/// [`Prechecks`] at the time when a chunk is parsed.
+struct ChunkChecks<'a> {
+    gate: EventGate<'a>,
+    prechecks: &'a Prechecks,
+    now: Timestamp,
 }
 
 /// Parses a chunk, and filters out ephemeral events and events that a relay would reject.
@@ -110,13 +121,22 @@ fn parse_plain_lines(chunk: &mut Chunk) {
 }
 
 impl CheckedChunk<Event> {
-    fn check_event(&mut self, event: Event, location: Location, gate: &EventGate<'_>) {
+    fn check_event(&mut self, event: Event, mut location: Location, checks: &ChunkChecks<'_>) {
+        let ChunkChecks { gate, prechecks, now } = checks;
         if event.view().kind().is_ephemeral() {
             return self.tally.add(Outcome::Ephemeral, location);
         }
         match gate.check(event.view()) {
-            Ok(()) => self.events.push((location, event)),
-            Err(outcome) => self.tally.add(outcome, location),
+            Ok(()) => {
+                location.intake = Intake::of(event.view(), &prechecks.retention, *now);
+                self.events.push((location, event));
+            }
+            Err(outcome) => {
+                if let Some((policy, _)) = &prechecks.policy {
+                    location.intake = Intake::of_rejected(event.view(), &outcome, policy, *now);
+                }
+                self.tally.add(outcome, location);
+            }
         }
     }
 }

@@ -135,7 +135,7 @@ mod tests {
             chunks < 3
         };
         let mut chunker = Chunker::new(usize::MAX, sink);
-        let location = Location { file: 0, entry: None, line: 1 };
+        let location = Location { line: 1, ..Location::default() };
         let taken =
             (0..).take_while(|_| chunker.push_line(location.clone(), b"{}").is_ok()).count();
         assert_eq!(taken, 3 * CHUNK_EVENTS_MAX - 1);

@@ -229,7 +229,12 @@ impl Input<'_> {
         let mut held_back = Tally::default();
         let mut has_events = false;
         let scanned = self.scanner.scan(&mut text, &mut |line, found| {
-            let location = Location { file: self.file, entry: origin.entry.clone(), line };
+            let location = Location {
+                file: self.file,
+                entry: origin.entry.clone(),
+                line,
+                ..Location::default()
+            };
             if !is_counted && !matches!(found, ScanItem::Other(_)) {
                 is_counted = true;
                 self.reader.chunker().tally().merge(mem::take(&mut held_back));

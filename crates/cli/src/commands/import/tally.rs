@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use zeolite_proto::Outcome;
+use zeolite_relay::upkeep::retention::intake::Intake;
 
 use super::entry_stats::{ArchiveEntry, EntryStats};
 
@@ -17,7 +18,7 @@ const EXAMPLE_LINES_MAX: usize = 5;
 const REASONS_MAX: usize = 64;
 
 /// The position of a line within the inputs.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Location {
     /// Index of the input.
     pub(crate) file: usize,
@@ -25,6 +26,8 @@ pub(crate) struct Location {
     pub(crate) entry: Option<ArchiveEntry>,
     /// One-based line number.
     pub(crate) line: u64,
+    /// Describes the line's event once it is parsed, to be counted when its outcome is known.
+    pub(crate) intake: Intake,
 }
 
 /// A problem with an input as a whole.
@@ -53,12 +56,14 @@ pub(crate) struct Tally {
     counts: BTreeMap<&'static str, u64>,
     rejected: BTreeMap<String, Rejections>,
     pub(crate) entries: EntryStats,
+    pub(crate) intake: Intake,
     /// Input-level problems, as (input index, kind, message). Each input has at most a few.
     pub(crate) problems: Vec<(usize, InputProblem, String)>,
 }
 
 impl Tally {
     pub(crate) fn add(&mut self, outcome: Outcome, location: Location) {
+        self.intake.record(location.intake, &outcome);
         match outcome {
             Outcome::Invalid(reason) | Outcome::Blocked(reason) => self.reject(&reason, location),
             outcome => {
@@ -88,6 +93,7 @@ impl Tally {
             self.merge_rejected(reason, rejected);
         }
         self.entries.merge(other.entries);
+        self.intake.merge(other.intake);
         self.problems.extend(other.problems);
     }
 
@@ -163,7 +169,7 @@ mod tests {
     use super::*;
 
     fn location(line: u64) -> Location {
-        Location { file: 0, entry: None, line }
+        Location { file: 0, line, ..Location::default() }
     }
 
     #[test]

@@ -33,6 +33,9 @@ pub(super) fn fill(
     let mut config = config.clone();
     config.limits.created_at_past_s_max = None;
     config.limits.created_at_future_s_max = None;
+    // Retention is for the relay to apply, and is no reason not to start it.
+    config.store.events_bytes_max = None;
+    config.retention.clear();
     let exit = import::run_until(&args, &config, PRIVATE_FILE_ADVICE, |_| Ok(stop.clone()))
         .context("the relay did not start; --seed needs a readable file of events")?;
     match exit {
