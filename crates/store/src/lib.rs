@@ -78,9 +78,13 @@ pub use self::maintenance::check::pages_and_entries::{StoreCheck, check_store};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
 pub use self::maintenance::copy::{CopyError, CopySource};
 pub use self::maintenance::journal::{note_readmission, note_removal};
+#[doc(hidden)]
+pub use self::maintenance::repair::merge::MergeReport;
 pub use self::maintenance::repair::{RepairCount, RepairError, RepairReport, RepairSource};
 pub use self::maintenance::salvage::salvage;
 pub use self::maintenance::stats::{Stats, TableStats};
+#[doc(hidden)]
+pub use self::maintenance::swap::{Swap, finish_swap};
 pub use self::memtable::batch::{PendingBatch, RemovedEvent};
 pub use self::op_counters::Work;
 pub use self::options::{Durability, Exempt, Options, SliceBudget};
@@ -162,6 +166,7 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
     tables::foreign::reject(dir)?;
     create_private_dir(dir).map_err(|source| OpenError::Io { path: dir.into(), source })?;
     let lock = Arc::new(WriterLock::take(dir)?);
+    maintenance::swap::recover(dir)?;
     let opened = match open_writable(dir, &options) {
         Err(error)
             if error.is_out_of_memory() && options.map_bytes == limits::MAP_BYTES_DEFAULT =>

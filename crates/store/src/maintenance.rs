@@ -8,3 +8,4 @@ pub(crate) mod journal;
 pub(crate) mod repair;
 pub(crate) mod salvage;
 pub(crate) mod stats;
+pub(crate) mod swap;

@@ -9,6 +9,8 @@
 //! The indexes and the `sums` table are rebuilt.
 
 mod aux_tables;
+pub(crate) mod merge;
+mod source_info;
 
 use std::io;
 use std::ops::ControlFlow;
@@ -25,7 +27,6 @@ use crate::options::{Durability, Options};
 use crate::tables::data_file::{DATA_FILE, DataFile};
 use crate::tables::env::WriterLock;
 use crate::tables::keys::FIVE_BYTES_MAX;
-use crate::tables::meta::{PRIVATE_KINDS, decode_kinds};
 use crate::write::admitter::Admitter;
 use crate::write::backlog::Removal;
 use crate::write::committer::Committer;
@@ -42,6 +43,8 @@ pub struct RepairReport {
     pub maybe_removed: u64,
     /// Up to this seq, events have the same seqs in the new store as in the old one.
     pub same_through: Seq,
+    /// No event with a higher seq in the old store was lost.
+    pub lost_through: Seq,
 }
 
 /// How many items of one type a repair recovered and lost.
@@ -71,6 +74,7 @@ pub enum RepairError {
 
 /// A possibly corrupt store, opened for repair. It locks out writers, and modifies no files.
 pub struct RepairSource {
+    dir: PathBuf,
     source: Source,
     _lock: Option<WriterLock>,
 }
@@ -78,10 +82,16 @@ pub struct RepairSource {
 impl RepairSource {
     /// Opens the store in `dir`. Fails if a writer has it open.
     pub fn open(dir: &Path) -> Result<Self, RepairError> {
-        crate::tables::foreign::reject(dir)?;
         let lock = WriterLock::take_existing(dir)?;
+        Ok(Self { _lock: lock, ..Self::open_unlocked(dir)? })
+    }
+
+    /// Opens the store for a caller that holds its writer lock.
+    pub(super) fn open_unlocked(dir: &Path) -> Result<Self, RepairError> {
+        crate::tables::foreign::reject(dir)?;
         let io = |source| RepairError::Io { path: dir.join(DATA_FILE), source };
-        Ok(Self { source: Source::new(DataFile::open(dir).map_err(io)?), _lock: lock })
+        let source = Source::new(DataFile::open(dir).map_err(io)?);
+        Ok(Self { dir: dir.into(), source, _lock: None })
     }
 
     /// The number of events that the store held, or `None` if the count is unreadable.
@@ -102,10 +112,9 @@ impl RepairSource {
         if dir.join(DATA_FILE).exists() {
             return Err(RepairError::Exists(dir.into()));
         }
-        // Preserve the original's record of which kinds are private.
-        let former_kinds = self.source.meta_bytes(PRIVATE_KINDS).as_deref().and_then(decode_kinds);
         let options = Options {
-            private_kinds: former_kinds.unwrap_or(options.private_kinds),
+            // Preserve the original's record of which kinds are private.
+            private_kinds: self.private_kinds().unwrap_or(options.private_kinds),
             durability: Durability::Fast,
             map_bytes: options.map_bytes.max(MAP_BYTES_DEFAULT),
             archive: false,
@@ -128,14 +137,8 @@ impl RepairSource {
         if !copied.has_all_vanished {
             writer.remove(Removal::Tombstones(vanishes, now))?;
         }
-        let mut found = FoundEvents { writer, now, batch: misplaced, bytes: 0, stored: 0 };
-        let removed = RemovedSeqs::read(source);
-        let knows_free_pages =
-            log.found_all_events() || aux_tables::exclude_free_pages(source, &mut log);
-        let searched = log.search(&mut |seq| removed.contains(seq), &mut |event| found.push(event));
-        if let ControlFlow::Break(error) = searched {
-            return Err(error.into());
-        }
+        let mut found = EventLoader::new(&mut writer, now, misplaced);
+        let knows_removals = search_lost_events(source, &mut log, &mut |event| found.push(event))?;
         found.insert()?;
         found.writer.flush()?;
 
@@ -143,7 +146,6 @@ impl RepairSource {
             kept,
             lost: source.rows_of(tables).map(|rows| rows.saturating_sub(kept)),
         };
-        let knows_removals = source.is_current && removed.found_all_events && knows_free_pages;
         Ok(RepairReport {
             events: count(events + found.stored, &["log"]),
             archived: count(copied.archived, &["archive"]),
@@ -153,7 +155,25 @@ impl RepairSource {
             ),
             maybe_removed: if knows_removals { 0 } else { found.stored },
             same_through,
+            lost_through: log.missed_through(),
         })
+    }
+}
+
+/// Searches all pages for the events that the walk of the log missed. Returns false if those may
+/// include removed events.
+fn search_lost_events(
+    source: &Source,
+    log: &mut LogSalvage<'_>,
+    visit: &mut dyn FnMut(EventRef<'_>) -> ControlFlow<WriterError>,
+) -> Result<bool, WriterError> {
+    let removed = RemovedSeqs::read(source);
+    let knows_free_pages = log.found_all_events() || aux_tables::exclude_free_pages(source, log);
+    match log.search(&mut |seq| removed.contains(seq), visit) {
+        ControlFlow::Break(error) => Err(error),
+        ControlFlow::Continue(()) => {
+            Ok(source.is_current && removed.found_all_events && knows_free_pages)
+        }
     }
 }
 
@@ -237,16 +257,22 @@ impl<'a> Restorer<'a> {
     }
 }
 
-/// Inserts the events recovered by scanning all pages, under the normal admission rules.
-struct FoundEvents {
-    writer: Writer,
+/// Inserts recovered events in batches, under the normal admission rules.
+struct EventLoader<'a> {
+    writer: &'a mut Writer,
     now: Timestamp,
     batch: Vec<Verified<Event>>,
     bytes: usize,
     stored: u64,
+    /// The number of events that were rejected as deleted, replaced or expired.
+    outdated: u64,
 }
 
-impl FoundEvents {
+impl<'a> EventLoader<'a> {
+    fn new(writer: &'a mut Writer, now: Timestamp, batch: Vec<Verified<Event>>) -> Self {
+        Self { writer, now, batch, bytes: 0, stored: 0, outdated: 0 }
+    }
+
     fn push(&mut self, event: EventRef<'_>) -> ControlFlow<WriterError> {
         self.bytes += event.record().len();
         self.batch.push(Verified::trusted(Event::from_stored(event)));
@@ -259,12 +285,15 @@ impl FoundEvents {
     /// Inserts the buffered events, and finishes any removals that the old store had started.
     fn insert(&mut self) -> Result<(), WriterError> {
         let outcomes = self.writer.insert(std::mem::take(&mut self.batch), self.now)?;
-        if outcomes.contains(&Outcome::Full) {
-            return Err(WriterError::Full);
-        }
         self.bytes = 0;
-        self.stored +=
-            outcomes.iter().filter(|outcome| **outcome == Outcome::Stored).count() as u64;
+        for outcome in outcomes {
+            match outcome {
+                Outcome::Full => return Err(WriterError::Full),
+                Outcome::Stored => self.stored += 1,
+                Outcome::Duplicate => {}
+                _ => self.outdated += 1,
+            }
+        }
         Ok(())
     }
 }

@@ -75,6 +75,11 @@ impl<'s> LogSalvage<'s> {
         self.lost.is_empty()
     }
 
+    /// The highest seq whose event the tree traversal may have missed.
+    pub(super) fn missed_through(&self) -> Seq {
+        Seq(self.lost.iter().map(|lost| lost.end.saturating_sub(1)).max().unwrap_or(0))
+    }
+
     /// Visits the events in the intact part of the tree, in log order.
     pub(super) fn walk<B>(
         &mut self,

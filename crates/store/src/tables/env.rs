@@ -65,6 +65,14 @@ impl WriterLock {
         }
     }
 
+    /// Removes the lock file of a store that no process can open meanwhile.
+    pub(crate) fn remove_file(dir: &Path) -> std::io::Result<()> {
+        match fs::remove_file(dir.join(LOCK_FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
     fn lock(dir: &Path, mut file: File) -> Result<Self, OpenError> {
         match try_lock(&file) {
             Ok(()) => Ok(Self { file }),
@@ -183,6 +191,11 @@ pub(crate) fn open_env_to_scan(dir: &Path) -> Result<Env, OpenError> {
     open_read_only(dir, EnvFlags::READ_ONLY | EnvFlags::NO_READ_AHEAD)
 }
 
+/// Opens read-only without using `lock.mdb`. The caller must have locked out writers.
+pub(crate) fn open_env_without_lock_file(dir: &Path) -> Result<Env, OpenError> {
+    open_read_only(dir, EnvFlags::READ_ONLY | EnvFlags::NO_LOCK)
+}
+
 fn open_read_only(dir: &Path, flags: EnvFlags) -> Result<Env, OpenError> {
     if fs::metadata(dir.join(DATA_FILE)).map_or(0, |file| file.len()) == 0 {
         return Err(OpenError::Missing(dir.into()));
@@ -237,13 +250,15 @@ fn with_meta(env: Env, mut tables: Tables) -> Result<(Env, Tables), OpenError> {
 
 #[allow(unsafe_code, reason = "LMDB maps a file that other programs could change under it")]
 fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenError> {
-    allocate_reader_table(dir)?;
+    if !flags.contains(EnvFlags::NO_LOCK) {
+        allocate_reader_table(dir)?;
+    }
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     let map_bytes = map_bytes.next_multiple_of(MAP_STEP_BYTES);
     let tables_max = NAMES.len() + legacy_index::NAMES.len();
     options.map_size(map_bytes).max_dbs(tables_max as u32).max_readers(READERS_MAX);
-    // SAFETY: the flags are those of `flags_of` or of a reader; none of them (unlike NO_LOCK or
-    // WRITE_MAP) lets safe code break LMDB's isolation.
+    // SAFETY: the flags are those of `flags_of` or of a reader; none of them (unlike WRITE_MAP)
+    // lets safe code break LMDB's isolation. A reader passes NO_LOCK only while there is no writer.
     unsafe { options.flags(flags) };
     // SAFETY: the files of a store directory are changed through LMDB only; `docs/internals/store-format.md`
     // says so to operators. Writers exclude each other by the lock file, and LMDB keeps readers and

@@ -37,7 +37,14 @@ pub fn check_store(
     dir: &Path,
     watch: &mut dyn FnMut(CheckStep<'_>),
 ) -> Result<StoreCheck, OpenError> {
-    let env = open_env_to_scan(dir)?;
+    check_env(dir, open_env_to_scan(dir)?, watch)
+}
+
+pub(crate) fn check_env(
+    dir: &Path,
+    env: Env,
+    watch: &mut dyn FnMut(CheckStep<'_>),
+) -> Result<StoreCheck, OpenError> {
     // No page of this commit or a later one is overwritten while the transaction lives.
     let _txn = env.read_txn()?;
     let Some(file) = data_file(&env)? else {

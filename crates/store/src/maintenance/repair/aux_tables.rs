@@ -6,10 +6,9 @@ use std::path::Path;
 
 use heed::RwTxn;
 use rustc_hash::FxHashMap;
-use zeolite_proto::Seq;
+use zeolite_proto::{EventRef, Seq};
 
 use super::RepairError;
-use crate::archive;
 use crate::deletion::AddressTombstone;
 use crate::error::{OpenError, ReadError, WriterError};
 use crate::limits::REPAIR_BATCH_BYTES;
@@ -21,6 +20,7 @@ use crate::tables::env::Env;
 use crate::tables::meta::{FORMAT, FORMAT_VERSION, HASH_KEY};
 use crate::tables::page::Node;
 use crate::tables::removed::RemovedBlock;
+use crate::{Store, archive};
 
 pub(super) struct Copied {
     pub(super) archived: u64,
@@ -70,6 +70,18 @@ pub(super) fn copy_rows(
         })?;
         has_all_vanished |= found_all_events && table.name == tables.vanished.name;
     }
+    let archived = copy_archive(source, log, &store, &|_| true)?;
+    Ok(Copied { archived, has_all_vanished })
+}
+
+/// Copies the intact archived events that `store` lacks and `is_wanted` accepts, and counts them.
+pub(super) fn copy_archive(
+    source: &Source,
+    log: &mut LogSalvage<'_>,
+    store: &Store,
+    is_wanted: &dyn Fn(EventRef<'_>) -> bool,
+) -> Result<u64, ReadError> {
+    let (env, tables) = (&store.0.env, &store.0.tables);
     let mut archived = 0;
     copy_table(source, tables.archive.name, env, |txn, node, value| {
         if let Some((cause, stored)) = archive::read_value(value)
@@ -78,12 +90,14 @@ pub(super) fn copy_rows(
             && event.check().is_ok()
         {
             log.mark_overflow_known(node);
-            archive::put(tables, txn, cause, event)?;
-            archived += 1;
+            if tables.archive.get(txn, node.key)?.is_none() && is_wanted(event) {
+                archive::put(tables, txn, cause, event)?;
+                archived += 1;
+            }
         }
         Ok(())
     })?;
-    Ok(Copied { archived, has_all_vanished })
+    Ok(archived)
 }
 
 /// Passes each readable row to `put`, in size-limited transactions. True if none was lost.
@@ -148,7 +162,7 @@ impl RemovedSeqs {
 }
 
 impl Source {
-    fn table(&self, name: &str) -> Option<TreeRoot> {
+    pub(super) fn table(&self, name: &str) -> Option<TreeRoot> {
         self.catalog.as_ref()?.table(name)
     }
 
@@ -158,7 +172,7 @@ impl Source {
         self.is_current.then(|| roots.fold(0, |sum: u64, root| sum.saturating_add(root.rows)))
     }
 
-    fn meta_entry<const N: usize>(&self, name: &str) -> Option<[u8; N]> {
+    pub(super) fn meta_entry<const N: usize>(&self, name: &str) -> Option<[u8; N]> {
         self.meta_bytes(name)?.try_into().ok()
     }
 
@@ -174,7 +188,7 @@ impl Source {
     }
 
     /// Visits the readable rows and their values. Returns true if no row was lost.
-    fn for_each_row<E>(
+    pub(super) fn for_each_row<E>(
         &self,
         root: Option<TreeRoot>,
         mut visit: impl FnMut(&Node<'_>, &[u8]) -> Result<(), E>,
