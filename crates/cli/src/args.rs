@@ -6,6 +6,7 @@ mod long_help;
 pub(crate) mod wrapping;
 
 use std::ffi::OsString;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
@@ -15,8 +16,8 @@ use self::admin_help::admin_help;
 use self::init_and_invite::{INIT_HELP, INVITE_HELP};
 pub use self::init_and_invite::{InitArgs, InviteArgs, RelayPurpose};
 use self::long_help::{
-    EXAMPLES, EXPORT_HELP, IMPORT_HELP, RELOAD_HELP, REPAIR_HELP, RETENTION_HELP, SEED_HELP,
-    TEMPORARY_HELP, UPGRADE_HELP,
+    BACKUP_HELP, EXAMPLES, EXPORT_HELP, IMPORT_HELP, RELOAD_HELP, REPAIR_HELP, RETENTION_HELP,
+    SEED_HELP, TEMPORARY_HELP, UPGRADE_HELP,
 };
 use self::wrapping::wrap_help;
 
@@ -123,7 +124,8 @@ pub enum Command {
     /// Write a compacted copy of the store, to reclaim disk space
     Compact(OutArgs),
     /// Write a consistent copy of the store, even while the relay is running
-    Backup(OutArgs),
+    #[command(after_long_help = BACKUP_HELP)]
+    Backup(BackupArgs),
     /// Recover everything readable from a corrupt store into a new one
     #[command(after_long_help = REPAIR_HELP)]
     Repair(OutArgs),
@@ -280,6 +282,20 @@ pub struct RetentionArgs {
 }
 
 #[derive(Args, Debug)]
+pub struct BackupArgs {
+    /// Output directory, which must not exist yet; with --keep, the directory for all the copies
+    #[arg(value_name = "OUT")]
+    pub out: PathBuf,
+    /// Add a dated copy to OUT, verify it, and then remove all but the newest N
+    #[arg(long, value_name = "N", value_parser = copy_count)]
+    pub keep: Option<NonZeroUsize>,
+}
+
+fn copy_count(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "expected the number of copies to keep, which is at least 1")
+}
+
+#[derive(Args, Debug)]
 pub struct OutArgs {
     /// Output directory, which must not exist yet
     #[arg(value_name = "OUT")]
@@ -384,6 +400,7 @@ mod tests {
             "zeolite-relay export --zstd --gzip",
             "zeolite-relay export --salvage --archived",
             "zeolite-relay backup",
+            "zeolite-relay backup copies --keep 0",
             "zeolite-relay repair",
             "zeolite-relay exprot",
         ] {

@@ -23,6 +23,8 @@ use crate::config::Config;
 
 pub(crate) mod access;
 mod backup_copies;
+#[doc(hidden)]
+pub mod backup_status;
 mod copy;
 pub(crate) mod crash_marker;
 pub(crate) mod invitations;

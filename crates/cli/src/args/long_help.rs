@@ -112,6 +112,18 @@ checksum and id. If the event log itself is corrupt, deleted events that were no
 overwritten may reappear. Missing events cause a warning, but the exit code is still 0. To build a
 new store instead, use `zeolite-relay repair`, which also keeps members, bans and the relay's key.";
 
+pub(super) const BACKUP_HELP: &str = "\
+--keep is for scheduled backups. It writes OUT/backup-DATE, and removes older copies only if it
+made them, from this same store. Rename a copy to keep it for good. `status` reports a scheduled
+backup that has failed or is overdue.
+
+On the store's own disk, it keeps fewer than N copies, and says so, if the store could not
+otherwise grow to its size limit. If the new copy does not fit there, the oldest are removed
+first, but never the last good one.
+
+Example:
+  zeolite-relay backup /var/backups/zeolite --keep 7";
+
 pub(super) const REPAIR_HELP: &str = "\
 Stop the relay first. The corrupt store is never modified. OUT receives every event with a valid
 checksum and id, regardless of the current rules and limits, plus the archive and the

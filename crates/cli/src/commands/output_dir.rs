@@ -1,19 +1,20 @@
 //! The output directory of `backup`, `compact` and `repair`. An incomplete copy can never be opened
 //! as a store.
 //!
-//! The data file is written to a staging subdirectory, and moved into place as the last step. An
-//! error, SIGINT or SIGTERM removes the partial copy. After a crash or SIGKILL, the leftover
-//! staging directory prevents a relay from starting on it.
+//! Everything is written to a staging subdirectory and then moved into place, the data file last.
+//! An error, SIGINT or SIGTERM removes the partial copy, but nothing that others have put next to it.
+//! After a crash or SIGKILL, the leftover staging directory prevents a relay from starting on it.
 
 use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
-use std::path::{Path, PathBuf, absolute};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::{io, process, thread};
 
 use anyhow::{Context, ensure};
 use zeolite_relay::data_dir::is_unfinished_copy;
-use zeolite_store::{DATA_FILE, create_private_dir, inherit_owner};
+use zeolite_relay::system::identity::at_named_path;
+use zeolite_store::DATA_FILE;
 
 use super::{Exit, terminal};
 
@@ -33,9 +34,13 @@ struct Paths {
 }
 
 impl Destination {
-    /// Prepares `out` for a copy of the store in `db`. `command` names the staging directory, and
+    /// Prepares `out` for a copy of a store. `command` names the staging directory, and
     /// must be one that [`is_unfinished_copy`] recognises.
-    pub(super) fn create(command: &str, out: &Path, db: &Path) -> anyhow::Result<Self> {
+    pub(super) fn create(command: &str, out: &Path) -> anyhow::Result<Self> {
+        at_named_path(out, || Self::prepare(command, out))
+    }
+
+    fn prepare(command: &str, out: &Path) -> anyhow::Result<Self> {
         let name = out.display();
         let cannot_create = || format!("cannot create {name}");
         ensure!(
@@ -44,7 +49,7 @@ impl Destination {
              command again"
         );
         let is_new = !out.exists();
-        create_dir(out, db).with_context(cannot_create)?;
+        create_dir(out).with_context(cannot_create)?;
         let is_empty = fs::read_dir(out).with_context(cannot_create)?.next().is_none();
         ensure!(is_empty, "{name} is not empty; choose a new directory");
         let staging = out.join(format!("{command}-unfinished"));
@@ -55,31 +60,38 @@ impl Destination {
             }
             return Err(error).with_context(cannot_create);
         }
-        inherit_owner(&staging);
         let paths = Paths { out: out.into(), staging, is_new };
         let destination = Self { paths, is_unfinished: Arc::new(Mutex::new(true)) };
         destination.remove_on_signal()?;
         Ok(destination)
     }
 
-    /// The empty directory to write the events to.
+    /// The empty directory to write the events to. Access it through [`at_named_path`].
     pub(super) fn staging_dir(&self) -> &Path {
         &self.paths.staging
     }
 
-    /// Runs `add_files` on the output directory, then moves the staged data file into it.
+    /// Runs `add_files` on an empty directory, then moves its entries and the staged data file
+    /// into the output directory.
     pub(super) fn finish<T>(
         &self,
         add_files: impl FnOnce(&Path) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
         let Paths { out, staging, .. } = &self.paths;
         let mut is_unfinished = self.is_unfinished.lock().unwrap_or_else(PoisonError::into_inner);
-        let added = add_files(out)?;
-        fs::rename(staging.join(DATA_FILE), out.join(DATA_FILE))?;
-        fs::remove_dir_all(staging)?;
-        File::open(out)?.sync_all()?;
-        *is_unfinished = false;
-        Ok(added)
+        at_named_path(out, || {
+            let files = staging.join("files");
+            create_dir(&files)?;
+            let added = add_files(&files)?;
+            let entries = fs::read_dir(&files)?.map(|entry| Ok(entry?.path()));
+            let mut staged = entries.collect::<io::Result<Vec<_>>>()?;
+            staged.push(staging.join(DATA_FILE));
+            move_all(&staged, out)?;
+            *is_unfinished = false;
+            fs::remove_dir_all(staging)?;
+            File::open(out)?.sync_all()?;
+            Ok(added)
+        })
     }
 
     /// LMDB's copy cannot be cancelled, so another thread cleans up and ends the process.
@@ -112,28 +124,42 @@ impl Drop for Destination {
 }
 
 impl Paths {
-    /// Removes the partial copy. Staging is removed last, because it marks the copy as unfinished.
+    /// Removes the partial copy.
     fn remove(&self) -> io::Result<()> {
-        let mut entries = fs::read_dir(&self.out)?.collect::<io::Result<Vec<_>>>()?;
-        entries.sort_by_key(|entry| entry.path() == self.staging);
-        for entry in entries {
-            if entry.file_type()?.is_dir() {
-                fs::remove_dir_all(entry.path())?;
-            } else {
-                fs::remove_file(entry.path())?;
-            }
-        }
-        if self.is_new { fs::remove_dir(&self.out) } else { Ok(()) }
+        at_named_path(&self.out, || {
+            fs::remove_dir_all(&self.staging)?;
+            if self.is_new { fs::remove_dir(&self.out) } else { Ok(()) }
+        })
     }
 }
 
-/// Creates `out`. Copies contain private messages, so when run as root, `out` inherits the owner of
-/// its parent directory only if that user also owns the store.
-fn create_dir(out: &Path, db: &Path) -> io::Result<()> {
-    let owner = |path: &Path| path.metadata().ok().map(|dir| dir.uid());
-    if absolute(out)?.ancestors().find_map(owner) == owner(db) {
-        create_private_dir(out)
-    } else {
-        DirBuilder::new().mode(0o700).recursive(true).create(out)
+/// Moves `paths` into `out` in order, without replacing anything. A failure moves them back.
+fn move_all(paths: &[PathBuf], out: &Path) -> io::Result<()> {
+    let target = |path: &Path| out.join(path.file_name().unwrap_or_default());
+    let move_one = |path: &Path| {
+        let target = target(path);
+        if target.symlink_metadata().is_ok() {
+            let name = target.display();
+            return Err(io::Error::other(format!("another program has created {name}")));
+        }
+        // After a power failure, the data file must not be there without the other files.
+        if path.ends_with(DATA_FILE) {
+            File::open(out)?.sync_all()?;
+        }
+        fs::rename(path, target)
+    };
+    for (moved, path) in paths.iter().enumerate() {
+        if let Err(error) = move_one(path) {
+            for path in &paths[..moved] {
+                let _best_effort = fs::rename(target(path), path);
+            }
+            return Err(error);
+        }
     }
+    Ok(())
+}
+
+/// Creates a directory that only its owner can read, because copies contain private messages.
+pub(super) fn create_dir(dir: &Path) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).recursive(true).create(dir)
 }

@@ -7,6 +7,7 @@ use zeolite_proto::Seq;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::{self, FilesCopy, advise, store_options};
 use zeolite_relay::system::clock::now;
+use zeolite_relay::system::identity::at_named_path;
 use zeolite_store::{DATA_FILE, RepairCount, RepairError, RepairReport, RepairSource, WriterError};
 
 use super::output_dir::Destination;
@@ -28,7 +29,7 @@ pub(crate) fn run(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
         "{} is inside the damaged store, which repair never modifies; choose another directory",
         out.display()
     );
-    let destination = Destination::create("repair", out, &config.db)?;
+    let destination = Destination::create("repair", out)?;
     let (report, failures) =
         build_store(source.as_ref(), &destination, config).map_err(|error| {
             explain_disk_full(error, out, config)
@@ -104,9 +105,9 @@ fn build_store(
 ) -> anyhow::Result<(Option<RepairReport>, Vec<anyhow::Error>)> {
     let staging = destination.staging_dir();
     let report = match source {
-        Some(source) => Some(recover_events(source, staging, config)?),
+        Some(source) => Some(at_named_path(staging, || recover_events(source, staging, config))?),
         None => {
-            data_dir::open(staging, store_options(config))?;
+            at_named_path(staging, || data_dir::open(staging, store_options(config)))?;
             None
         }
     };

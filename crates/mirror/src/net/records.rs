@@ -217,12 +217,22 @@ impl RecordsCopy {
 
     /// Writes the sync state. Call it after copying the events, so the journal has all removals.
     pub fn write(self, store_dir: &Path) -> io::Result<()> {
+        self.write_with(store_dir, |journal| fs::File::open(journal))
+    }
+
+    /// Like [`Self::write`], but lets the caller `open` the original journal, as another user.
+    #[doc(hidden)]
+    pub fn write_with(
+        self,
+        store_dir: &Path,
+        open: fn(&Path) -> io::Result<fs::File>,
+    ) -> io::Result<()> {
         if self.files.is_empty() {
             return Ok(());
         }
         let to = store_dir.join(DIR);
         create_private_dir(&to)?;
-        removals::copy(&self.from, &to)?;
+        removals::copy(&self.from, &to, open)?;
         for (path, content) in &self.files {
             replace_file(&to.join(path.file_name().unwrap_or_default()), content)?;
         }

@@ -1,5 +1,8 @@
 //! Copies everything in the data directory except the events, including unknown files.
+//!
+//! Root may write the copy as itself, but always reads the originals as the store's owner.
 
+use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
@@ -8,15 +11,16 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use zeolite_mirror::RecordsCopy;
 use zeolite_proto::Seq;
-use zeolite_store::{DATA_FILE, create_private_dir, inherit_owner};
+use zeolite_store::{DATA_FILE, create_private_dir};
 
-use super::{STATE_FILES, access, crash_marker, is_unfinished_copy, relay_key};
+use super::{STATE_FILES, access, backup_status, crash_marker, is_unfinished_copy, relay_key};
+use crate::system::identity::{as_owner, at_named_path};
 
 /// The directory of `zeolite-db` consumer cursors.
 const CONSUMERS_DIR: &str = "consumers";
 
 /// Directory entries that the generic file copy skips.
-const SKIPPED_ENTRIES: [&str; 10] = [
+const SKIPPED_ENTRIES: [&str; 12] = [
     // Copied separately, so that they stay consistent with each other.
     DATA_FILE,
     "mirrors",
@@ -30,9 +34,16 @@ const SKIPPED_ENTRIES: [&str; 10] = [
     "cluster.json",
     // Client IP addresses must not be retained in backups.
     "addresses.json",
+    // These describe one particular copy, and this machine's backup schedule.
+    "backup.json",
+    backup_status::DIR,
     // Present if the data directory is the root of a file system.
     "lost+found",
 ];
+
+/// Prefixes of the old stores and staging directories of `restore` and `--in-place`.
+const SKIPPED_PREFIXES: [&str; 4] =
+    ["before-restore-", "before-repair-", "before-compact-", "swap-"];
 
 /// An in-progress copy of the state files. Cursors are read before the events are copied, so none
 /// points past them. Other files are read afterwards, as decisions are saved before they take
@@ -48,8 +59,9 @@ pub struct FilesCopy {
 impl FilesCopy {
     /// Call this before the events are copied.
     pub fn begin(from: &Path) -> anyhow::Result<Self> {
-        let records = RecordsCopy::read(from).context("cannot read the mirrors' sync state")?;
-        let cursors = read_cursors(&from.join(CONSUMERS_DIR));
+        let records = as_owner(|| RecordsCopy::read(from));
+        let records = records.context("cannot read the mirrors' sync state")?;
+        let cursors = as_owner(|| read_cursors(&from.join(CONSUMERS_DIR)));
         let cursors = cursors.context("cannot read the consumers' cursors")?;
         Ok(Self { from: from.into(), records: Some(records), cursors })
     }
@@ -57,7 +69,7 @@ impl FilesCopy {
     /// Begins a copy for a repaired store, whose log has gaps and matches `from` only up to
     /// `same_through`. Cursors are clamped to that `Seq`, and mirrors resync from scratch.
     pub fn for_repair(from: &Path, same_through: Seq) -> anyhow::Result<Self> {
-        let cursors = read_cursors(&from.join(CONSUMERS_DIR));
+        let cursors = as_owner(|| read_cursors(&from.join(CONSUMERS_DIR)));
         let mut cursors = cursors.context("cannot read the consumers' cursors")?;
         for (name, content) in &mut cursors {
             if name.extension().is_some_and(|extension| extension == "cursor")
@@ -72,18 +84,22 @@ impl FilesCopy {
     /// Call this after the events are copied. Returns an error for each non-essential file that
     /// could not be copied.
     pub fn finish(self, to: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
+        at_named_path(to, || self.write(to))
+    }
+
+    fn write(self, to: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
         if let Some(records) = self.records {
-            records.write(to).context("cannot copy the mirrors' sync state")?;
+            records.write_with(to, open_original).context("cannot copy the mirrors' sync state")?;
         }
         write_cursors(&self.cursors, &to.join(CONSUMERS_DIR))
             .context("cannot copy the consumers' cursors")?;
         let mut failures = Vec::new();
-        for entry in fs::read_dir(&self.from)? {
-            let name = entry?.file_name();
+        for name in list_original(&self.from)? {
             // Skip the temporary files of `replace_file`.
             let unfinished = name.to_str().and_then(|name| name.strip_suffix(".new"));
             let is_own = |name: &str| is_essential(name) || SKIPPED_ENTRIES.contains(&name);
             if SKIPPED_ENTRIES.iter().any(|left_out| name == *left_out)
+                || SKIPPED_PREFIXES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
                 || unfinished.is_some_and(is_own)
             {
                 continue;
@@ -133,20 +149,21 @@ fn write_cursors(cursors: &[(PathBuf, Vec<u8>)], dir: &Path) -> io::Result<()> {
 /// Copies a file or directory recursively. Symlinks to files are followed, and others are
 /// preserved. Sockets and nested stores, such as earlier backups or this one, are skipped.
 fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
-    if from.is_file() {
-        let mut file = match File::open(from) {
+    let is_plain_dir =
+        || from.is_dir() && !from.join(DATA_FILE).exists() && !is_unfinished_copy(from);
+    if as_owner(|| from.is_file()) {
+        let mut file = match open_original(from) {
             // The file was deleted during the copy.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             file => file?,
         };
         let mode = file.metadata()?.permissions().mode();
         write_private(&mut file, to, mode)
-    } else if from.is_symlink() {
-        symlink(fs::read_link(from)?, to)
-    } else if from.is_dir() && !from.join(DATA_FILE).exists() && !is_unfinished_copy(from) {
+    } else if as_owner(|| from.is_symlink()) {
+        symlink(as_owner(|| fs::read_link(from))?, to)
+    } else if as_owner(is_plain_dir) {
         create_private_dir(to)?;
-        for entry in fs::read_dir(from)? {
-            let name = entry?.file_name();
+        for name in list_original(from)? {
             copy_entry(&from.join(&name), &to.join(&name))?;
         }
         File::open(to)?.sync_all()
@@ -155,12 +172,19 @@ fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
+fn open_original(path: &Path) -> io::Result<File> {
+    as_owner(|| File::open(path))
+}
+
+fn list_original(dir: &Path) -> io::Result<Vec<OsString>> {
+    as_owner(|| fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect())
+}
+
 /// Writes and fsyncs a file that only its owner can access, preserving the executable bit.
 fn write_private(content: &mut impl Read, to: &Path, original_mode: u32) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600 | original_mode & 0o100);
     let mut file = options.open(to)?;
-    inherit_owner(to);
     io::copy(content, &mut file)?;
     file.sync_all()
 }

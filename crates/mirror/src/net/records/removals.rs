@@ -2,7 +2,7 @@
 //! append-only, so a command can write it while mirrors read it. The writer is in `zeolite_store`,
 //! because binaries without a mirror also remove events.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -31,13 +31,16 @@ pub(super) fn create(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-pub(super) fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let copied = fs::copy(from.join(FILE), to.join(FILE));
+pub(super) fn copy(from: &Path, to: &Path, open: fn(&Path) -> io::Result<File>) -> io::Result<()> {
+    let mut journal = match open(&from.join(FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        journal => journal?,
+    };
+    let mut copy = File::create(to.join(FILE))?;
+    copy.set_permissions(journal.metadata()?.permissions())?;
     inherit_owner(&to.join(FILE));
-    match copied {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        copied => copied.and_then(|_| File::open(to.join(FILE))?.sync_all()),
-    }
+    io::copy(&mut journal, &mut copy)?;
+    copy.sync_all()
 }
 
 /// Returns the time ranges after offset `bytes`, and the journal's length. A corrupt line or a
@@ -78,7 +81,7 @@ mod tests {
         for_seeds(20, |rng| {
             let store = tempfile::tempdir().expect("a directory");
             let dir = store.path().join(DIR);
-            fs::create_dir(&dir).expect("a directory");
+            std::fs::create_dir(&dir).expect("a directory");
             create(&dir).expect("a journal");
             let mut read = 0;
             for _ in 0..4 {
