@@ -5,7 +5,7 @@ use std::net::TcpListener;
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
-use zeolite_testkit::{Factory, RelayProcess, WsClient, eventually, id_of};
+use zeolite_testkit::{Factory, RelayProcess, WsClient, eventually, exchange, id_of};
 
 use crate::support::{TIME, test_dir};
 
@@ -146,4 +146,21 @@ fn reload_preserves_per_ip_usage_and_recent_events() {
     assert_eq!(json!([top["connections"], top["connects"], top["events"]]), json!([1, 2, 2]));
     let sent = dir.ok(&format!("admin --db db listrecentevents {}", id_of(&note))).json();
     assert_eq!(json!([sent["ip"], sent["content"]]), json!(["203.0.113.7", "first"]));
+}
+
+#[test]
+fn failed_handshakes_of_one_client_are_logged_at_a_limited_rate() {
+    const ATTEMPTS: usize = 200;
+    let dir = test_dir();
+    let relay = dir.serve("db --set clients.trusted_proxies=127.0.0.1");
+    // By default, nginx forwards a handshake without its Upgrade header.
+    let request = "GET / HTTP/1.0\r\nConnection: close\r\nX-Forwarded-For: 203.0.113.7\r\n\
+                   Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n";
+    for _ in 0..ATTEMPTS {
+        exchange(&mut relay.raw(), request);
+    }
+    relay.client().publish(&Factory::new(1).note(0, TIME, "x"));
+    let log = log_after_disconnects(&relay, 1);
+    let lines = log.matches("handshake failed client=203.0.113.7 peer=127.0.0.1 cause=").count();
+    assert!((1..ATTEMPTS).contains(&lines) && log.contains("without the Upgrade"), "{log}");
 }

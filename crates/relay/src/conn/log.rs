@@ -1,5 +1,6 @@
-//! Per-client log lines: closed connections, rejected and accepted events, and slow requests. They
-//! are all in this module, so that one log filter can keep IP addresses out of the log.
+//! Per-client log lines: failed handshakes, closed connections, rejected and accepted events, and
+//! slow requests. They are all in this module, so that one log filter can keep IP addresses out of
+//! the log.
 //!
 //! Untrusted clients trigger these lines, so they are rate-limited and their text is escaped.
 //! `scripts/deploy/fail2ban-filter.conf` depends on the order of the fields.
@@ -33,6 +34,7 @@ use crate::system::clock;
 
 static DISCONNECT_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 static EPHEMERAL_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
+static HANDSHAKE_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 static SLOW_REQUEST_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 static REJECTION_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 
@@ -135,6 +137,18 @@ impl Conn {
     }
 }
 
+/// `peer` is the IP address of the TCP peer, which differs from `client` behind a proxy.
+pub(crate) fn log_failed_handshake(client: IpAddr, peer: IpAddr, cause: &str) {
+    if tracing::enabled!(Level::INFO) && HANDSHAKE_LOG_LIMITER.lock().allows(client) {
+        tracing::info!(
+            client = %client.to_canonical(),
+            peer = %peer.to_canonical(),
+            cause,
+            "a WebSocket handshake failed"
+        );
+    }
+}
+
 /// Formats filters with each list truncated, so that 500 authors don't hide the other conditions.
 fn summarize_filters(filters: &[Filter]) -> String {
     let truncate_lists = |filter: &Filter| {
@@ -160,19 +174,21 @@ pub(crate) fn shorten(text: &str) -> String {
 
 /// Resets the log rate limits, and logs how many lines were suppressed.
 pub(crate) fn reset_rate_limits() {
-    let [connections, refusals, ephemerals, requests] = [
+    let [connections, refusals, ephemerals, requests, handshakes] = [
         &DISCONNECT_LOG_LIMITER,
         &REJECTION_LOG_LIMITER,
         &EPHEMERAL_LOG_LIMITER,
         &SLOW_REQUEST_LOG_LIMITER,
+        &HANDSHAKE_LOG_LIMITER,
     ]
     .map(|limiter| std::mem::replace(&mut *limiter.lock(), LineLimiter::new()).skipped);
-    if connections + refusals + ephemerals + requests > 0 {
+    if connections + refusals + ephemerals + requests + handshakes > 0 {
         tracing::info!(
             connections,
             refusals,
             ephemerals,
             requests,
+            handshakes,
             "too many lines about clients; skipped"
         );
     }

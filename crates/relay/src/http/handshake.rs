@@ -7,7 +7,7 @@ use hyper::header::HeaderMap;
 use crate::config::Config;
 use crate::conn::hidden_ips::Forwarding;
 use crate::conn::lockout_detection::{HandshakeSource, Lockouts};
-use crate::conn::log::shorten;
+use crate::conn::log::{log_failed_handshake, shorten};
 use crate::system::random_bytes;
 
 /// A path with one of these words comes from a Nostr app, not a scanner, so one attempt counts.
@@ -56,7 +56,7 @@ impl Handshake {
     pub(super) fn on_failure(self, lockouts: &Lockouts, failure: Failure<'_>) {
         let Self { peer, client, .. } = self;
         let cause = failure.describe();
-        tracing::debug!(%peer, %client, cause, "a WebSocket handshake failed");
+        log_failed_handshake(client, peer, &cause);
         let is_hidden = client == peer;
         let visitor =
             HandshakeSource { address: client, is_shared: is_hidden && self.is_proxied() };
