@@ -21,6 +21,7 @@ mod access_summary;
 mod action;
 mod announcer;
 mod auth;
+mod batch;
 mod change_summary;
 mod dry_run;
 mod enforcer;
@@ -248,6 +249,8 @@ impl Admin {
         }
         reject_extra_params(method, params)?;
         let reply = match method {
+            // A batch logs each of its entries.
+            "batch" => return self.batch(caller, params).map(Reply::without_message),
             "dryrun" => Ok(Reply::without_message(self.dry_run(caller, params)?)),
             "listupstreams" => Ok(Reply::without_message(upstreams::list(&self.mirrors))),
             "listreportedpubkeys" => {
@@ -271,14 +274,12 @@ impl Admin {
         };
         let previewed_method =
             if method == "dryrun" { request["params"][0].as_str() } else { None };
-        let request = if invite_codes::METHODS.contains(&previewed_method.unwrap_or(method)) {
+        if invite_codes::METHODS.contains(&previewed_method.unwrap_or(method)) {
             // Don't log the parameters, which contain an invite code.
-            json!({ "method": method }).to_string().into()
+            log_request(caller, json!({ "method": method }).to_string().as_bytes());
         } else {
-            String::from_utf8_lossy(&body[..body.len().min(ADMIN_LOGGED_BYTES_MAX)])
-        };
-        let admin = caller.key().map_or_else(|| "local".to_owned(), |key| key.to_string());
-        tracing::info!(%admin, %request, "administration");
+            log_request(caller, body);
+        }
         reply
     }
 
@@ -300,39 +301,68 @@ impl Admin {
     /// Executes a method that changes moderation state. The outer error means it was rejected.
     fn moderate(&self, action: Action<'_>, caller: Caller, body: &[u8]) -> Result<Summary, String> {
         self.check_lockout(action, caller)?;
-        let before = self.capture_state(action)?;
-        self.end_invitation_for(action)
+        Ok(self.moderate_all(&[action], &[body])?.remove(0))
+    }
+
+    /// Executes requests that have passed the lockout guards, and saves them as one change.
+    /// `actions` holds the parsed form of each request, and the result has a summary for each.
+    fn moderate_all(
+        &self,
+        actions: &[Action<'_>],
+        requests: &[&[u8]],
+    ) -> Result<Vec<Summary>, String> {
+        let before = Arc::clone(&self.app.policy.current().moderation);
+        let states = actions.iter().map(|action| self.capture_state(*action));
+        let states = states.collect::<Result<Vec<_>, _>>()?;
+        self.end_invitations_for(actions)
             .map_err(|error| format!("cannot save the change: {error}"))?;
-        self.keep_banned_events_removed(action, &before.moderation)
-            .map_err(|error| format!("the ban was not lifted: {error:#}"))?;
-        self.apply_and_replicate(body)?;
+        for action in actions {
+            self.keep_banned_events_removed(*action, &before)
+                .map_err(|error| format!("the ban was not lifted: {error:#}"))?;
+        }
+        self.apply_and_replicate_all(requests)?;
         let after = Arc::clone(&self.app.policy.current());
-        if before.moderation.roles() != after.moderation.roles()
+        if before.roles() != after.moderation.roles()
             && let Err(error) = self.announcer.publish_lists()
         {
             let why = format!("the change was applied, but publishing the roles failed: {error:#}");
-            return Ok(Err(why));
+            return Ok(vec![Err(why); actions.len()]);
         }
-        Ok(summarise(action, &before, &after))
+        let summaries = actions.iter().zip(&states);
+        Ok(summaries.map(|(action, state)| summarise(*action, state, &after)).collect())
     }
 
     /// Applies a request here and on the other nodes.
     fn apply_and_replicate(&self, request: &[u8]) -> Result<FollowUp, String> {
-        let mut decision = None;
-        let mut refusal = String::new();
+        Ok(self.apply_and_replicate_all(&[request])?.remove(0))
+    }
+
+    /// Applies requests as one change, up to the first that fails. Returns a follow-up for each.
+    fn apply_and_replicate_all(&self, requests: &[&[u8]]) -> Result<Vec<FollowUp>, String> {
+        let mut decisions = Vec::new();
+        let mut refusal = None;
         let changed = self.enforcer.change(|moderation| {
-            let follow_up = manage(moderation, request).map_err(|why| refusal = why).ok();
-            // Keep the decision log up to date after leaving a cluster, in case we rejoin.
-            if follow_up.is_some() && (self.node.is_some() || !moderation.decisions.is_empty()) {
-                decision = moderation.record(request, clock::now_ms());
+            let mut follow_ups = Vec::new();
+            for request in requests {
+                match manage(moderation, request) {
+                    Ok(follow_up) => follow_ups.push(follow_up),
+                    Err(why) => {
+                        refusal = Some(why);
+                        break;
+                    }
+                }
+                // Keep the decision log up to date after leaving a cluster, in case we rejoin.
+                if self.node.is_some() || !moderation.decisions.is_empty() {
+                    decisions.extend(moderation.record(request, clock::now_ms()));
+                }
             }
-            Vec::from_iter(follow_up)
+            follow_ups
         });
-        let mut follow_ups = changed.map_err(|error| format!("cannot save the change: {error}"))?;
+        let follow_ups = changed.map_err(|error| format!("cannot save the change: {error}"))?;
         if let Some(node) = &self.node {
-            node.replicate_decisions(decision.as_slice());
+            node.replicate_decisions(&decisions);
         }
-        follow_ups.pop().ok_or(refusal)
+        refusal.map_or(Ok(follow_ups), Err)
     }
 
     /// Executes a read-only moderation method, or returns the error for a malformed request.
@@ -358,6 +388,12 @@ impl Admin {
     }
 }
 
+fn log_request(caller: Caller, body: &[u8]) {
+    let admin = caller.key().map_or_else(|| "local".to_owned(), |key| key.to_string());
+    let request = String::from_utf8_lossy(&body[..body.len().min(ADMIN_LOGGED_BYTES_MAX)]);
+    tracing::info!(%admin, %request, "administration");
+}
+
 fn error_chain(error: anyhow::Error) -> String {
     format!("{error:#}")
 }
@@ -368,7 +404,7 @@ fn reject_extra_params(method: &str, params: &[Value]) -> Result<(), String> {
         "listupstreams" | "listreportedpubkeys" | "listclaims" => 0,
         "deleteclaim" | "revokeclaim" | "listinvitations" => 1,
         "listrecentevents" => 1,
-        "createclaim" | "deleteeventsfrom" => 3,
+        "createclaim" | "deleteeventsfrom" | "batch" => 3,
         _ => return check_params(method, params),
     };
     check_param_count(method, params, params_max)

@@ -41,7 +41,7 @@ KEY is a public key (hex or npub1...). CODE is an invite code or invite link. In
 require invites.enabled, and `zeolite-relay invite` is the easiest way to create one.
 
 Methods that ban, block or allow, and those that undo them, accept several entries before the
-reason. Each entry is sent as its own request, stopping at the first failure. Put quotes around
+reason. They are saved as one change, up to the first entry that is rejected. Put quotes around
 text that contains spaces.
 
 SINCE and UNTIL are dates, or ages such as 2h or 30min, and refer to when an event arrived.

@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
@@ -33,22 +33,71 @@ const HTTP_AUTH_KIND: Kind = Kind(27_235);
 /// One less than the minimum length of an invite code, so that the two can't be confused.
 const LIFETIME_CHARS_MAX: usize = 11;
 
+/// Keeps a batch below the relay's limit of 1 MiB per request, at 67 bytes per key.
+const BATCH_ENTRIES_MAX: usize = 10_000;
+
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let relay = AdminTarget::find(args, config)?;
     let requests = encode_requests(&args.method, &params_with_code(args));
     let requests = requests.map_err(anyhow::Error::msg)?;
-    for (at, params) in requests.iter().enumerate() {
-        send(&relay, args, params).map_err(|error| match requests.len() {
-            1 => error,
-            all => error.context(format!(
-                "stopped at entry {} of {all}; the remaining entries were not sent",
-                at + 1
-            )),
-        })?;
+    match &requests[..] {
+        [params] => send(&relay, args, params)?,
+        entries => send_list(&relay, args, entries)?,
     }
     Ok(Exit::Done)
+}
+
+/// Sends a list in batches, and prints the response to each entry. `entries` holds the parameters
+/// for each, which differ only in the first.
+fn send_list(relay: &AdminTarget, args: &AdminArgs, entries: &[Vec<Value>]) -> anyhow::Result<()> {
+    let all = entries.len();
+    let stopped_at = |done: usize| {
+        format!("stopped at entry {} of {all}; the remaining entries were not applied", done + 1)
+    };
+    let (mut done, mut failed) = (0, 0);
+    for chunk in entries.chunks(BATCH_ENTRIES_MAX) {
+        let batch = if args.dry_run { Ok(None) } else { send_batch(relay, &args.method, chunk) };
+        let Some(batch) = batch.with_context(|| stopped_at(done))? else {
+            for params in chunk {
+                send(relay, args, params).with_context(|| stopped_at(done))?;
+                done += 1;
+            }
+            continue;
+        };
+        for response in batch["applied"].as_array().into_iter().flatten() {
+            done += 1;
+            if let Some(Success { result, message }) = Success::from_response(response) {
+                print(result)?;
+                message.into_iter().for_each(terminal::say);
+            } else {
+                failed += 1;
+                let why = response["error"].as_str().unwrap_or_default();
+                terminal::print_error(format_args!("entry {done} of {all}: {why}"));
+            }
+        }
+        if let Some(events) = batch["events"].as_u64() {
+            terminal::say(format_args!("{events} events are being removed"));
+        }
+        if let Some(why) = batch["rejected"].as_str() {
+            bail!("{}: {why}", stopped_at(done));
+        }
+    }
+    ensure!(failed == 0, "all {all} entries were saved, but {failed} of them failed; see above");
+    Ok(())
+}
+
+/// Returns `None` if the relay rejects the whole batch, as older releases and other relays do.
+fn send_batch(
+    relay: &AdminTarget,
+    method: &str,
+    entries: &[Vec<Value>],
+) -> anyhow::Result<Option<Value>> {
+    let mut params = vec![json!(method), entries.iter().map(|params| params[0].clone()).collect()];
+    params.extend_from_slice(&entries[0][1..]);
+    let reply = relay.call(&json!({ "method": "batch", "params": params }))?;
+    Ok(reply.ok().map(|success| success.result).filter(|result| result["applied"].is_array()))
 }
 
 /// Sends one request and prints the response.

@@ -1,6 +1,7 @@
 //! The `admin` command, over the control socket and over HTTP with a signing key.
 
 mod fixture;
+mod lists;
 mod reposts;
 mod responses;
 mod state_files;

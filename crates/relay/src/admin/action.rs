@@ -65,6 +65,25 @@ impl<'a> Action<'a> {
         })
     }
 
+    /// Whether the action changes a list of keys, events, kinds or IP ranges.
+    pub(super) fn changes_list(self) -> bool {
+        matches!(
+            self,
+            Self::BanKey(_)
+                | Self::UnbanKey(_)
+                | Self::AllowKey(_)
+                | Self::UnallowKey(_)
+                | Self::BanEvent(_)
+                | Self::UnbanEvent(_)
+                | Self::AllowEvent(_)
+                | Self::UnallowEvent(_)
+                | Self::AllowKind(_)
+                | Self::DisallowKind(_)
+                | Self::Block(_)
+                | Self::Unblock(_)
+        )
+    }
+
     /// The pubkey whose membership this action may change.
     pub(super) fn member(self) -> Option<PubKey> {
         match self {

@@ -44,26 +44,30 @@ impl Admin {
 
 /// Counts the events that the request would remove, and the connections that it would close.
 fn count_effects(app: &AppState, body: &str) -> Result<Value, String> {
-    let stored = |filter| {
+    let stored = || {
         let mut only_this_ban = Moderation::default();
         manage(&mut only_this_ban, body.as_bytes())?;
-        count_banned(&app.store, filter, &only_this_ban).map_err(|error| error.to_string())
+        count_banned(&app.store, &only_this_ban).map_err(|error| error.to_string())
     };
     let mut copy = Moderation::clone(&app.policy.current().moderation);
     let (events, connections) = match manage(&mut copy, body.as_bytes())? {
-        FollowUp::RemoveAuthor(author) => (stored(Filter::new().authors([author]))?, 0),
-        FollowUp::RemoveEvent(id) => (stored(Filter::new().ids([id]))?, 0),
+        FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_) => (stored()?, 0),
         FollowUp::Disconnect(network) => (0, connections_in(app, &[network]).len()),
         _ => (0, 0),
     };
     Ok(json!({ "events": events, "connections": connections }))
 }
 
-/// Counts the events that match `filter`, plus any other reposts of content that `ban` covers.
-fn count_banned(store: &Store, filter: Filter, ban: &Moderation) -> Result<u64, ReadError> {
-    let reposts = count_reposts(store, ban, |repost| filter.matches(repost))?;
+/// Counts the events that `ban` covers, plus any other reposts of them.
+pub(super) fn count_banned(store: &Store, ban: &Moderation) -> Result<u64, ReadError> {
+    // A filter with an empty list matches nothing.
+    let filters = [
+        Filter::new().authors(ban.banned_pubkeys.keys().copied()),
+        Filter::new().ids(ban.banned_events.keys().copied()),
+    ];
+    let reposts = count_reposts(store, ban, |repost| filters.iter().any(|it| it.matches(repost)))?;
     let viewer = Arc::new(Viewer::of_everything());
     // Pass 0 as the current time to include expired events.
-    let matches = count(store, &[filter], &viewer, Timestamp(0), &mut |_| true)?;
+    let matches = count(store, &filters, &viewer, Timestamp(0), &mut |_| true)?;
     Ok(matches.unwrap_or_default() + reposts)
 }

@@ -145,7 +145,7 @@ impl Admin {
         {
             return Err(restricted("only the operator of this relay can end your membership"));
         }
-        self.remove_invited_member(key).map_err(save_error)?;
+        self.remove_invited_members(&[key]).map_err(save_error)?;
         if policy.moderation.is_allowed(&key) {
             let request = json!({ "method": "unallowpubkey", "params": [key] });
             self.apply_and_replicate(request.to_string().as_bytes()).map_err(save_error)?;
@@ -198,28 +198,33 @@ impl Admin {
         Ok(key.sign(Kind::INVITATION, &tags.into(), clock::now()).1)
     }
 
-    /// Ends an invited membership before an admin request bans or unallows the key, so that the
+    /// Ends invited memberships before admin requests ban or unallow the keys, so that a
     /// membership doesn't come back if the ban is lifted or lost.
-    pub(super) fn end_invitation_for(&self, action: Action<'_>) -> io::Result<()> {
-        let Some(key) = action.member() else { return Ok(()) };
+    pub(super) fn end_invitations_for(&self, actions: &[Action<'_>]) -> io::Result<()> {
         let policy = Arc::clone(&self.app.policy.current());
         let moderation = &policy.moderation;
-        let is_invited = moderation.guests().get(&key).is_some();
-        let is_ended = match action {
-            // Record a leave anyway: the key may hold a role, or have joined on another node.
-            Action::UnallowKey(_) => is_invited || self.has_invitations(),
-            Action::BanKey(_) => is_invited,
-            // A banned key can still be invited after a file edit, an older release or a race.
-            Action::UnbanKey(_) => is_invited && moderation.banned_pubkeys.contains_key(&key),
-            _ => false,
+        let ended_member = |action: &Action<'_>| {
+            let key = action.member()?;
+            let is_invited = moderation.guests().get(&key).is_some();
+            let is_ended = match action {
+                // Record a leave anyway: the key may hold a role, or have joined on another node.
+                Action::UnallowKey(_) => is_invited || self.has_invitations(),
+                Action::BanKey(_) => is_invited,
+                // A banned key can still be invited after a file edit, an older release or a race.
+                Action::UnbanKey(_) => is_invited && moderation.banned_pubkeys.contains_key(&key),
+                _ => false,
+            };
+            is_ended.then_some(key)
         };
-        if is_ended { self.remove_invited_member(key) } else { Ok(()) }
+        let keys: Vec<_> = actions.iter().filter_map(ended_member).collect();
+        if keys.is_empty() { Ok(()) } else { self.remove_invited_members(&keys) }
     }
 
-    fn remove_invited_member(&self, key: PubKey) -> io::Result<()> {
+    fn remove_invited_members(&self, keys: &[PubKey]) -> io::Result<()> {
         let guard = self.app.policy.invitations().lock();
-        let change = guard.ledger.leave(key, clock::now_ms());
-        self.commit(guard, &[change])
+        let leave = |key: &PubKey| guard.ledger.leave(*key, clock::now_ms());
+        let changes: Vec<_> = keys.iter().map(leave).collect();
+        self.commit(guard, &changes)
     }
 
     pub(super) fn commit(&self, guard: LedgerGuard<'_>, changes: &[Change]) -> io::Result<()> {

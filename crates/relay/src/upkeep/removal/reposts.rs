@@ -21,9 +21,11 @@ pub(crate) fn count_reposts(
     is_counted: impl Fn(EventRef<'_>) -> bool,
 ) -> Result<u64, ReadError> {
     let reposts = || Filter::new().kinds(REPOST_KINDS);
-    let mut filters = vec![reposts().limit(UNTAGGED_REPOSTS_SCANNED_MAX)];
-    filters.extend(ban.banned_events.keys().map(|id| reposts().tag('e', [id])));
-    filters.extend(ban.banned_pubkeys.keys().map(|key| reposts().tag('p', [key])));
+    let filters = [
+        reposts().limit(UNTAGGED_REPOSTS_SCANNED_MAX),
+        reposts().tag('e', ban.banned_events.keys()),
+        reposts().tag('p', ban.banned_pubkeys.keys()),
+    ];
     let mut scan = Scan::of_everything(store, &filters);
     let mut count = 0;
     let mut add = |_, repost: EventRef<'_>| {
