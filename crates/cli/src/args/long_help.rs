@@ -36,7 +36,8 @@ Exit codes:
   2  usage or configuration error; nothing was done
   3  finished, but found a problem: `check` found corruption, `export` or `scan` skipped corrupt
      events, `import --strict` rejected lines, `backup` or `compact` skipped a file, `repair` lost
-     data, or `status` found no healthy relay. Also: a corrupt store kept the relay from starting
+     data, imported events do not fit, or `status` found no healthy relay. Also: a corrupt store
+     kept the relay from starting
   130  interrupted; everything that was acknowledged is stored";
 
 pub(super) const TEMPORARY_HELP: &str = "\
@@ -95,6 +96,9 @@ not empty but has no readable event.
 The summary lists each file in an archive with its event count, or the reason it was skipped.
 Unless you pass --private, import skips files that their source kept private: private.jsonl,
 chat.jsonl and blossom.jsonl from a haven backup, whether archived or unpacked.
+
+The exit code is 3 if the import makes the store start evicting, or if the size limit or a
+retention rule will not keep its events. The warning names a limit that would fit.
 
 An event counts as stored only once it is on disk. It is safe to import a file twice, because
 duplicates are skipped. To resume an interrupted import, run the same command again.";
