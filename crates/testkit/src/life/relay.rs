@@ -81,13 +81,15 @@ impl Simulation {
     /// retries once.
     #[track_caller]
     pub(super) fn run_ok(&mut self, role: Role, line: &str) -> CommandOutput {
+        // An import exits with 3 if retention won't keep everything, which the model allows for.
+        let is_ok = |code| code == 0 || (code == 3 && line.starts_with("import "));
         let mut output = self.run(role, line);
-        if output.code != 0 && self.has_fault {
+        if !is_ok(output.code) && self.has_fault {
             self.log_step(format_args!("  `{line:.40}` fails: {:.300}", output.stderr.trim()));
             self.end_faults();
             output = self.run(role, line);
         }
-        assert_eq!(output.code, 0, "{role:?}: {line}: {}{:.2000}", output.stderr, output.stdout);
+        assert!(is_ok(output.code), "{role:?}: {line}: {}{:.2000}", output.stderr, output.stdout);
         output
     }
 

@@ -107,10 +107,12 @@ impl Scenario {
         self.site.machine.dir.write("archive.ndjson", lines.join("\n"));
         self.history.extend(notes.iter().map(|&note| (note, events[note].created_at)));
         let output = self.site.run("import archive.ndjson");
-        if output.code != 0 {
+        // A smaller import may or may not fit, depending on what is already stored.
+        let codes: &[i32] = if bytes >= 2 * self.site.bytes_max { &[3] } else { &[0, 3] };
+        if !codes.contains(&output.code) {
             self.record_violation(
                 Guarantee::Unattended,
-                format!("the import fails: {}", output.stderr),
+                format!("the import exits with {}: {}", output.code, output.stderr),
             );
         }
         self.check_eviction_order();
