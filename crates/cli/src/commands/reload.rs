@@ -1,6 +1,8 @@
 //! `reload` and `upgrade`. A relay reads only the file that it was started with, so these fail if the
 //! command names another.
 
+use std::path::Path;
+
 use anyhow::bail;
 use zeolite_relay::config::Resolved;
 use zeolite_relay::service::control::RunningRelay;
@@ -40,7 +42,8 @@ pub(super) fn run(
 
 /// Warns if the relay uses a different configuration file. For commands that only need its `db`.
 pub(super) fn warn_on_config_mismatch(resolved: &Resolved) {
-    if let Some(file) = resolved.file()
+    // `/dev/null` stands for no file, as after an error in the real one.
+    if let Some(file) = resolved.file().filter(|file| *file != Path::new("/dev/null"))
         && let Ok(Some(relay)) = RunningRelay::find(&resolved.config.db)
         && let Ok(Some(mismatch)) = relay.config_file_mismatch(file)
     {

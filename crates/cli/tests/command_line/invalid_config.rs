@@ -42,3 +42,15 @@ fn ambiguous_db_setting_requires_db_flag() {
     let ran = dir.ok("admin listbannedpubkeys --config a.toml");
     assert!(ran.stderr.contains("using the store ./zeolite-data"), "{ran:?}");
 }
+
+#[test]
+fn typo_is_reported_without_advice_to_drop_the_file() {
+    let dir = test_dir();
+    dir.write("a.toml", "db = 'db'");
+    let _relay = dir.serve("db --config a.toml");
+    dir.write("a.toml", "db = 'db'\nlisen = 1");
+    for command in ["status", "members", "invite"] {
+        let ran = dir.run(&format!("{command} --config a.toml"));
+        assert!(ran.stderr.contains("a.toml:2") && !ran.stderr.contains("/dev/null"), "{ran:?}");
+    }
+}
