@@ -39,7 +39,7 @@ use zeolite_relay::data_dir;
 use zeolite_relay::service::control::RunningRelay;
 use zeolite_relay::service::mirror_process::MirrorProcess;
 use zeolite_relay::service::{self, Loader};
-use zeolite_relay::system::{crash, permissions};
+use zeolite_relay::system::{crash, identity, permissions};
 
 /// The result of a command that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,7 +98,7 @@ pub fn main(cli: Cli) -> ExitCode {
         configure(config.as_deref(), set, &flags)
             .or_else(|error| config_fallback::fallback_config(&cli, error))
     });
-    let load = || config::load(config.as_deref(), set, &flags()?);
+    let load = || identity::as_root(|| config::load(config.as_deref(), set, &flags()?));
     let ran = resolved.map(|resolved| {
         let db = resolved.config.db.clone();
         run(cli.command.as_ref(), resolved, &load)
@@ -142,6 +142,9 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
             init::SERVICE_FILE
         ));
     }
+    if uses_store(command) && !matches!(command, Some(Command::Config { .. })) {
+        identity::act_as_owner(&resolved.config.db)?;
+    }
     if let Some(command) = command {
         startup_wait::wait_for_relay(command, &resolved.config.db)?;
     }
@@ -179,14 +182,17 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
     }
 }
 
-fn uses_default_store(command: Option<&Command>, resolved: &Resolved) -> bool {
-    let uses_store = match command {
+fn uses_store(command: Option<&Command>) -> bool {
+    match command {
         Some(Command::Admin(args)) => args.url.is_none(),
         Some(Command::Import(args)) => args.to.is_none(),
         Some(Command::Manuals { .. } | Command::Config { example: true }) => false,
         _ => true,
-    };
-    uses_store && resolved.file().is_none() && !resolved.is_given("db")
+    }
+}
+
+fn uses_default_store(command: Option<&Command>, resolved: &Resolved) -> bool {
+    uses_store(command) && resolved.file().is_none() && !resolved.is_given("db")
 }
 
 fn running_relay(config: &Config) -> anyhow::Result<RunningRelay> {

@@ -31,7 +31,8 @@ use zeolite_relay::server::{Core, Role};
 use zeolite_relay::service::mirror_process::StatusSocket;
 use zeolite_relay::system::log::Log;
 use zeolite_relay::system::{
-    crash, default_pool_size, make_room_for_upstreams, permissions, tune_allocator_for_pools,
+    crash, default_pool_size, identity, make_room_for_upstreams, permissions,
+    tune_allocator_for_pools,
 };
 use zeolite_store::DATA_FILE;
 
@@ -62,6 +63,9 @@ pub fn main() -> ExitCode {
 
 fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Result<Exit> {
     crash::explain(FAILED);
+    if cli.into.is_none() {
+        identity::act_as_owner(&config.db)?;
+    }
     tune_allocator_for_pools();
     let Selection { mirrors, notes } = selection;
     let run = RunContext { cli, budget: &config.upstreams, start: Instant::now() };
@@ -228,7 +232,7 @@ impl RunContext<'_> {
             runtime.spawn(status.clone().watch(&metrics));
         }
         if let Some(address) = self.cli.listen {
-            let listener = runtime.block_on(TcpListener::bind(address));
+            let listener = identity::as_root(|| runtime.block_on(TcpListener::bind(address)));
             let listener = listener.with_context(|| format!("listen on {address}"))?;
             let address = listener.local_addr().context("read the listening address")?;
             tracing::info!(%address, "serving /metrics and /health");

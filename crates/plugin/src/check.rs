@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use rustix::io::ioctl_fionbio;
 
-use super::SHELL;
 use super::process::{Process, shell};
+use super::{SHELL, as_invoking_user};
 
 /// How much of a script the kernel reads to find the `#!` line.
 const SHEBANG_BYTES_MAX: u64 = 256;
@@ -33,7 +33,8 @@ const ALREADY_RUNNING_PATTERNS: [&str; 5] =
 /// that starts with shell syntax can't be checked, and always passes.
 pub fn check_command(command: &str) -> Result<(), String> {
     let Some(executable) = executable_of(command) else { return Ok(()) };
-    if executable.contains('/') { check_file(executable) } else { check_in_path(executable) }
+    let check = if executable.contains('/') { check_file } else { check_in_path };
+    as_invoking_user(|| check(executable))
 }
 
 /// Like [`check_command`], but also runs the plugin briefly with no input. Fails if the plugin

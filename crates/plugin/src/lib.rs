@@ -16,6 +16,8 @@ pub use runner::{Decision, Runner};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
+use zeolite_settings::named_path::at_named_path;
+
 /// Commands run through the shell, so that they can have arguments and variables, as in strfry.
 const SHELL: &str = "/bin/sh";
 
@@ -55,12 +57,19 @@ impl ProgramFile {
 /// A version string that changes when the command changes, or any file that it names is modified.
 pub fn revision(command: &str) -> String {
     let words = command.split([' ', '=', '"', '\'']).filter_map(ProgramFile::of);
-    let times: Vec<_> = words.filter(|it| it.path.is_file()).map(|it| it.modified).collect();
+    let times: Vec<_> =
+        words.filter(|it| as_invoking_user(|| it.path.is_file())).map(|it| it.modified).collect();
     format!("{command} {times:?}")
 }
 
 fn modification_time(path: &Path) -> Option<SystemTime> {
-    path.metadata().and_then(|file| file.modified()).ok()
+    as_invoking_user(|| path.metadata()).and_then(|file| file.modified()).ok()
+}
+
+/// Runs `action` as the user who started this process, even if that is root acting as a store's owner.
+/// Plugins run as that user, since a command may need any of that user's files.
+fn as_invoking_user<T>(action: impl FnOnce() -> T) -> T {
+    at_named_path(Path::new("/"), action)
 }
 
 /// A rate-limited logger for invalid output lines, since a plugin may print one for every event.

@@ -10,7 +10,7 @@ use rustix::process::{
     Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, waitpgid,
 };
 
-use super::SHELL;
+use super::{SHELL, as_invoking_user};
 
 /// The time between SIGTERM and SIGKILL. A reload can stall clients for this long.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -58,12 +58,9 @@ impl Process {
     }
 
     pub(super) fn start_with(command: &str, stderr: Stdio) -> io::Result<(Self, Pipes)> {
-        let mut leader = shell(command)
-            .process_group(0)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(stderr)
-            .spawn()?;
+        let mut shell = shell(command);
+        shell.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
+        let mut leader = as_invoking_user(|| shell.spawn())?;
         let pipes = Pipes {
             stdin: leader.stdin.take().expect("it is piped"),
             stdout: leader.stdout.take().expect("it is piped"),

@@ -44,6 +44,7 @@ use super::{Exit, disk, terminal};
 use crate::args::ImportArgs;
 use zeolite_relay::config::Config;
 use zeolite_relay::service::control::{RelayStatus, RunningRelay};
+use zeolite_relay::system::identity::at_named_path;
 use zeolite_relay::system::{default_pool_size, lower_thread_priority, tune_allocator_for_pools};
 
 /// Maximum chunks to read ahead, so that the workers stay busy during a slow commit.
@@ -230,7 +231,8 @@ impl<T> ChunkResults<T> {
 
 /// Progress is measured in compressed bytes. The total is known only if all inputs are files.
 fn progress_bar(args: &ImportArgs) -> ProgressBar {
-    let length = |path: &Path| Some(path.metadata().ok().filter(|file| file.is_file())?.len());
+    let metadata = |path: &Path| at_named_path(path, || path.metadata()).ok();
+    let length = |path: &Path| Some(metadata(path).filter(|file| file.is_file())?.len());
     let total: Option<u64> = args.files.iter().map(|path| length(path)).sum();
     let template = match total {
         Some(_) => "[{elapsed_precise}] {wide_bar} {bytes}/{total_bytes} {msg} (left: {eta})",

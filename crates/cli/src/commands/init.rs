@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, ensure};
 use tempfile::NamedTempFile;
 use zeolite_relay::config;
+use zeolite_relay::system::identity::{act_as_owner, at_named_path};
 
 use self::deployment::Deployment;
 pub(super) use self::deployment::SERVICE_FILE;
@@ -46,12 +47,14 @@ pub(crate) fn main(args: &InitArgs, settings: &Settings) -> anyhow::Result<anyho
         );
     }
     let answers = Answers::collect(args, &deployment)?;
-    Ok(write_config(&deployment, &template::render(&answers, &deployment), is_replaced).and_then(
-        |()| {
-            terminal::print(next_steps::describe(&answers, &deployment))?;
-            Ok(Exit::Done)
-        },
-    ))
+    let text = template::render(&answers, &deployment);
+    let written = act_as_owner(&deployment.db).and_then(|()| {
+        at_named_path(&deployment.file, || write_config(&deployment, &text, is_replaced))
+    });
+    Ok(written.and_then(|()| {
+        terminal::print(next_steps::describe(&answers, &deployment))?;
+        Ok(Exit::Done)
+    }))
 }
 
 /// Validates the configuration, then writes it atomically.

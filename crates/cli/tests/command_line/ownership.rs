@@ -1,38 +1,72 @@
-//! Store files inherit the owner of their directory. These tests are only meaningful as root.
+//! Root acts as the owner of the store, so that files belong to that user, and links gain it nothing.
 
-use std::fs;
-use std::os::unix::fs::{MetadataExt, chown, symlink};
+#[cfg(target_os = "linux")]
+mod links;
+#[cfg(target_os = "linux")]
+mod named_paths;
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::Path;
+use std::process::Command;
 
-use zeolite_testkit::{CommandOutput, Factory, TestDir};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, skip};
 
 use crate::repair::all_files;
 use crate::support::{PUBKEY, TIME, test_dir};
+
+/// The user and group of the service, which have no account.
+const SERVICE: (u32, u32) = (4711, 4712);
+
+const DB: &str = "service/relay";
 
 fn owner(path: &Path) -> (u32, u32) {
     let file = path.symlink_metadata().expect("it exists");
     (file.uid(), file.gid())
 }
 
-fn with_service_directory() -> TestDir {
+fn set_mode(dir: &TestDir, name: &str, mode: u32) {
+    fs::set_permissions(dir.path(name), Permissions::from_mode(mode)).expect("it is ours");
+}
+
+/// Has the directories `service` and `root`, which only their owners may enter.
+fn with_service_directory() -> Option<TestDir> {
     let dir = test_dir();
-    fs::create_dir(dir.path("service")).expect("a directory");
-    let _only_root_may = chown(dir.path("service"), Some(4711), Some(4712));
-    dir
+    set_mode(&dir, "", 0o755);
+    for name in ["service", "root"] {
+        fs::create_dir(dir.path(name)).expect("a directory");
+        set_mode(&dir, name, 0o700);
+    }
+    if chown(dir.path("service"), Some(SERVICE.0), Some(SERVICE.1)).is_err() {
+        skip("it needs a second user; run the tests as root");
+        return None;
+    }
+    Some(dir)
+}
+
+/// Also has the service's store [`DB`], with the one event in the file `note`.
+fn service_store() -> Option<TestDir> {
+    let dir = with_service_directory()?;
+    dir.write_lines("note", &[Factory::new(1).note(0, TIME, "x")]);
+    dir.ok(&format!("import note --db {DB}"));
+    Some(dir)
+}
+
+fn mirror(dir: &TestDir, upstream_and_flags: &str) -> Command {
+    dir.command_of(env!("CARGO_BIN_EXE_zeolite-mirror"), &format!("--from {upstream_and_flags}"))
 }
 
 #[test]
 fn files_of_every_command_belong_to_the_owner_of_the_directory() {
-    let dir = with_service_directory();
+    let Some(dir) = with_service_directory() else { return };
     let flags = "--set policy.authors_only=true --set invites.enabled=true";
     let mut relay = dir.serve(&format!("service/relay {flags}"));
     dir.write_lines("note", &[Factory::new(1).note(0, TIME, "x")]);
     for command in ["import note", "admin createclaim", &format!("admin banpubkey {PUBKEY}")] {
         dir.ok(&format!("{command} --db service/relay"));
     }
-    let flags =
-        format!("--from {} --db service/new/mirror --once --set log_file=service/log", relay.url);
-    let ran = CommandOutput::of(&mut dir.command_of(env!("CARGO_BIN_EXE_zeolite-mirror"), &flags));
+    let flags = format!("{} --db service/new/mirror --once --set log_file=service/log", relay.url);
+    let ran = CommandOutput::of(&mut mirror(&dir, &flags));
     assert_eq!(ran.code, 0, "{ran:?}");
     relay.signal("TERM");
     assert!(relay.wait().success());
@@ -46,20 +80,8 @@ fn files_of_every_command_belong_to_the_owner_of_the_directory() {
 }
 
 #[test]
-fn targets_of_links_keep_their_owner() {
-    let dir = with_service_directory();
-    dir.write("hard", "");
-    fs::hard_link(dir.path("hard"), dir.path("service/zeolite.lock")).unwrap();
-    symlink("../symbolic", dir.path("service/data.mdb")).unwrap();
-    dir.ok("import --db service");
-    for name in ["hard", "symbolic"] {
-        assert_eq!(owner(&dir.path(name)), owner(&dir.path("")), "{name}");
-    }
-}
-
-#[test]
 fn backup_is_not_given_to_a_user_who_does_not_own_the_store() {
-    let dir = with_service_directory();
+    let Some(dir) = with_service_directory() else { return };
     dir.ok("import --db store");
     dir.ok("backup service/copy --db store");
     assert_eq!(owner(&dir.path("service/copy")).0, owner(&dir.path("store")).0);

@@ -1,8 +1,8 @@
 //! TLS certificate verification, and error messages for failed handshakes.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
+use std::{env, io};
 
 use parking_lot::Mutex;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -16,6 +16,7 @@ use rustls::{
 };
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use zeolite_settings::named_path::at_named_path;
 
 use super::ConnectionError;
 use super::failure::{DialError, DialFailure};
@@ -25,8 +26,12 @@ use crate::address::RelayAddress;
 /// Loaded once, because that takes 4 ms and a relay may have hundreds of mirrors.
 static SYSTEM_ROOTS: LazyLock<RootCertStore> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
+    let loaded = match env::var_os("SSL_CERT_FILE").or_else(|| env::var_os("SSL_CERT_DIR")) {
+        Some(path) => at_named_path(path.as_ref(), rustls_native_certs::load_native_certs),
+        None => rustls_native_certs::load_native_certs(),
+    };
     // Unparsable system CA certificates are skipped.
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    roots.add_parsable_certificates(loaded.certs);
     roots
 });
 
@@ -65,7 +70,8 @@ fn load_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectionError> 
         ConnectionError(format!("cannot read certificates from {}: {why}", path.display()))
     };
     let invalid = "it is damaged; expected certificates in PEM format";
-    let user_certs = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
+    let user_certs =
+        at_named_path(path, || CertificateDer::pem_file_iter(path)).and_then(Iterator::collect);
     let user_certs: Vec<_> = user_certs.map_err(|error| match error {
         pem::Error::Io(error) => unreadable(&error),
         _ => unreadable(&invalid),

@@ -2,13 +2,19 @@
 //! acknowledged events durable.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::path::Path;
 
 use async_nats::jetstream::context::{CreateStreamError, CreateStreamErrorKind};
 use async_nats::jetstream::stream::{Config, StorageType, Stream};
 use async_nats::jetstream::{self, Context, ErrorCode};
+use async_nats::rustls::pki_types::CertificateDer;
+use async_nats::rustls::pki_types::pem::PemObject;
+use async_nats::rustls::{ClientConfig, RootCertStore};
 use async_nats::{Client, ConnectErrorKind, ConnectOptions, StatusCode};
 use serde_json::Value;
 use tokio::time::timeout;
+use zeolite_settings::named_path::at_named_path;
 
 use super::NatsError::{self, Misconfigured};
 use super::credentials::Credentials;
@@ -39,6 +45,19 @@ pub struct Servers {
     pub credentials: Option<String>,
     /// The largest event that clients may send.
     pub event_bytes_max: usize,
+}
+
+/// The NATS client rereads the file for each connection, on a thread of its own. If only root may read
+/// the file, we load it for the client instead.
+fn trust_ca_file(options: ConnectOptions, path: &Path) -> Result<ConnectOptions, NatsError> {
+    if File::open(path).is_ok() {
+        return Ok(options.add_root_certificates(path.into()));
+    }
+    let certificates = at_named_path(path, || CertificateDer::pem_file_iter(path));
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(certificates.map_err(unavailable_error)?.flatten());
+    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    Ok(options.tls_client_config(config))
 }
 
 impl Servers {
@@ -72,7 +91,7 @@ impl Servers {
             .client_capacity(FETCH_MESSAGES_MAX)
             .subscription_capacity(SUBSCRIPTION_MESSAGES_MAX);
         if let Some(ca) = &self.settings.ca_file {
-            options = options.add_root_certificates(ca.clone());
+            options = trust_ca_file(options, ca)?;
         }
         if let Some(file) = &self.credentials {
             options = Credentials::parse(file)?.apply(options);

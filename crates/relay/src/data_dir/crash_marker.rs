@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, thread};
 
 use anyhow::Context;
-use zeolite_store::{OpenError, ReadError, check_store, inherit_owner};
+use zeolite_store::{OpenError, ReadError, check_store};
 
 use super::{REPAIR_ADVICE, is_damage};
 use crate::system::crash;
@@ -43,7 +43,6 @@ impl CrashMarker {
     /// Makes the next start check the store.
     pub(crate) fn set(&self) {
         let _costs_only_the_check = File::create(self.dir.join(FILE));
-        inherit_owner(&self.dir.join(FILE));
     }
 
     /// Adds advice to a startup error. Store read errors also set the marker, because LMDB doesn't

@@ -18,6 +18,7 @@ use zeolite_settings::read;
 
 use crate::config::looks_like_secret_key;
 use crate::system::clock;
+use crate::system::identity::open_named;
 
 /// Maximum size of a key file. NATS credentials take a few kB.
 const FILE_BYTES_MAX: u64 = 16 << 10;
@@ -97,7 +98,7 @@ pub(crate) fn read_private_file(path: &Path) -> anyhow::Result<String> {
         "expected a file path, not the key itself; put it into a file that only you may read"
     );
     let context = || format!("read the key from {}", path.display());
-    let file = File::open(path).with_context(context)?;
+    let file = open_named(path).with_context(context)?;
     ensure_private(&file).with_context(context)?;
     let mut bytes = Vec::new();
     file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).with_context(context)?;

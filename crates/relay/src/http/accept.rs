@@ -21,6 +21,7 @@ use crate::limits::{
     ACCEPT_RETRY_DELAY, LISTEN_BACKLOG, OVERFLOW_REQUEST_TIMEOUT, SUSPEND_HANDSHAKES_TIMEOUT,
 };
 use crate::server::AppState;
+use crate::system::identity::as_root;
 
 /// The state needed to terminate TLS without a proxy.
 pub(crate) struct Tls {
@@ -29,8 +30,8 @@ pub(crate) struct Tls {
 }
 
 pub(crate) fn listen(addr: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
-    let listener =
-        std::net::TcpListener::bind(addr).with_context(|| format!("listen on {addr}"))?;
+    let listener = as_root(|| std::net::TcpListener::bind(addr))
+        .with_context(|| format!("listen on {addr}"))?;
     rustix::net::listen(&listener, LISTEN_BACKLOG)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
@@ -40,7 +41,7 @@ pub(crate) fn listen_for_metrics(
     addr: SocketAddr,
     runtime: &Runtime,
 ) -> anyhow::Result<TcpListener> {
-    let listener = runtime.block_on(TcpListener::bind(addr));
+    let listener = as_root(|| runtime.block_on(TcpListener::bind(addr)));
     listener.with_context(|| format!("listen on {addr} (metrics.listen)"))
 }
 

@@ -7,12 +7,12 @@
 mod expiry;
 
 use std::future::poll_fn;
+use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use anyhow::{Context, ensure};
 use arc_swap::ArcSwap;
@@ -31,6 +31,7 @@ use crate::config::TlsConfig;
 use crate::limits::{CERTIFICATE_CHECK_PERIOD, CLOSE_LINGER_MAX, TLS_RECORD_BYTES};
 use crate::metrics::Metrics;
 use crate::system::clock;
+use crate::system::identity::read_named;
 
 /// The relay's certificate chain and key.
 pub(crate) struct Certificate {
@@ -82,7 +83,7 @@ impl Certificate {
 
 fn read([chain, key]: &[PathBuf; 2]) -> anyhow::Result<[Vec<u8>; 2]> {
     let read = |setting: &str, path: &Path| {
-        fs::read(path).with_context(|| format!("cannot read {setting} {}", path.display()))
+        read_named(path).with_context(|| format!("cannot read {setting} {}", path.display()))
     };
     Ok([read("tls.certificate_file", chain)?, read("tls.key_file", key)?])
 }

@@ -77,7 +77,7 @@ async fn read(mut socket: UnixStream) -> (ControlClient, anyhow::Result<Request>
     (ControlClient(socket), request.context("the request did not arrive in time").flatten())
 }
 
-/// Accepts the next connection from root or the relay's own user.
+/// Accepts the next connection from root or the user who started the relay.
 async fn accept(listener: &UnixListener, not_before: Option<Instant>) -> UnixStream {
     if let Some(time) = not_before {
         sleep_until(time).await;
@@ -96,7 +96,7 @@ async fn try_accept(listener: &UnixListener) -> anyhow::Result<UnixStream> {
     // Check the peer's uid, because the socket briefly exists before its mode is set.
     let user = socket.peer_cred()?.uid();
     ensure!(
-        [0, rustix::process::geteuid().as_raw()].contains(&user),
+        [0, rustix::process::getuid().as_raw()].contains(&user),
         "user {user} is not the relay's user"
     );
     Ok(socket)

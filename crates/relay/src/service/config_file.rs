@@ -6,6 +6,7 @@ use std::path::{self, Path};
 use serde::{Deserialize, Serialize};
 
 use crate::config::Resolved;
+use crate::system::identity::at_named_path;
 
 /// The file name that `init` uses by default. We look in the working directory and by the store.
 const DEFAULT_NAME: &str = "relay.toml";
@@ -24,7 +25,7 @@ pub(super) enum ActiveConfigFile {
 type FileId = (u64, u64);
 
 fn id_of(path: &Path) -> Option<FileId> {
-    path.metadata().ok().map(|file| (file.dev(), file.ino()))
+    at_named_path(path, || path.metadata()).ok().map(|file| (file.dev(), file.ino()))
 }
 
 fn display_absolute(file: &Path) -> String {
@@ -57,5 +58,8 @@ impl ActiveConfigFile {
 pub(super) fn unused_file_warning(resolved: &Resolved) -> Option<String> {
     let in_use = ActiveConfigFile::of(resolved);
     let candidates = [DEFAULT_NAME.into(), resolved.config.db.with_file_name(DEFAULT_NAME)];
-    candidates.iter().filter(|file| file.is_file()).find_map(|file| in_use.mismatch(file))
+    candidates
+        .iter()
+        .filter(|file| at_named_path(file, || file.is_file()))
+        .find_map(|file| in_use.mismatch(file))
 }

@@ -8,7 +8,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +32,7 @@ use crate::ingest::{Upstream, Verification};
 pub use crate::metrics::problems::{Problem, Severity};
 pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};
 use crate::server::Core;
+use crate::system::identity::connect_in_store;
 
 /// Timeout for `status`. A reload queued ahead of it takes seconds, unless it scans the store.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -156,7 +157,7 @@ impl ControlSocket {
 
     pub(super) fn is_listening(self, dir: &Path) -> anyhow::Result<bool> {
         use ErrorKind::{ConnectionRefused, NotADirectory, NotFound};
-        match self.with_path(dir, UnixStream::connect) {
+        match self.with_path(dir, connect_in_store) {
             Ok(_) => Ok(true),
             Err(error) if matches!(error.kind(), NotFound | NotADirectory | ConnectionRefused) => {
                 Ok(false)
@@ -179,7 +180,7 @@ impl ControlSocket {
     }
 
     fn connect(self, dir: &Path) -> anyhow::Result<Channel> {
-        let socket = self.with_path(dir, UnixStream::connect).map(Channel);
+        let socket = self.with_path(dir, connect_in_store).map(Channel);
         socket.with_context(|| format!("the {} has stopped; run the command again", self.owner()))
     }
 

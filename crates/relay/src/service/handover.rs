@@ -39,7 +39,7 @@ use crate::cluster::Identity;
 use crate::config::{Config, UPGRADE_VARIABLE};
 use crate::limits::{UPGRADE_HELLO_TIMEOUT, UPGRADE_OPEN_TIMEOUT};
 use crate::server::suspend::SuspendedConn;
-use crate::system::systemd;
+use crate::system::{identity, systemd};
 
 /// The version of these messages and of [`ConnState`](crate::server::suspend::ConnState). A new field
 /// with a default needs no new version.
@@ -102,13 +102,14 @@ impl Successor {
             command.args(["-c", DETACH_SCRIPT]).arg(&program);
         }
         close_descriptors_on_exec();
-        let mut process = command
+        command
             .args(arguments)
             .env(UPGRADE_VARIABLE, "1")
             .stdin(OwnedFd::from(theirs))
             // Use a new process group, so that terminal signals only reach it through us.
-            .process_group(0)
-            .spawn()
+            .process_group(0);
+        // If root started us, the new process needs root's files too. It switches users by itself.
+        let mut process = identity::as_root(|| command.spawn())
             .with_context(|| format!("cannot run {}", program.display()))?;
         // `command` holds the child's end of the channel. Drop it to see EOF if the child exits.
         drop(command);
@@ -205,6 +206,7 @@ impl Predecessor {
         }
         // `listen` or `db` was reset, so recheck. The old process can't read an error any earlier.
         if !warnings.is_empty() {
+            identity::act_as_owner(&config.db)?;
             check_store_format(&config.db)?;
             setup.identity = Identity::load(config)?;
         }

@@ -17,6 +17,7 @@ use crate::data_dir::tombstones::TombstoneLog;
 use crate::http::tls::Certificate;
 use crate::ingest::plugin::probe_plugin;
 use crate::mirrors::MirrorSetup;
+use crate::system::identity::at_named_path;
 
 /// A configuration with the files that it references preloaded. A relay can be opened from it
 /// repeatedly, even if those files have since changed.
@@ -37,7 +38,7 @@ impl Setup {
         if let Some(path) = &config.cluster.ca_file
             && identity.is_some()
         {
-            File::open(path)
+            at_named_path(path, || File::open(path))
                 .with_context(|| format!("cannot read cluster.ca_file {}", path.display()))?;
         }
         let mirrors = MirrorSetup::load_all(&resolved)?;

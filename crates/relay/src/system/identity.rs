@@ -12,13 +12,16 @@
 mod credentials;
 mod route;
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use anyhow::bail;
 use rustix::process::geteuid;
+use zeolite_settings::named_path;
 
 pub(super) use self::credentials::user_name;
 use self::credentials::{Identity, User};
@@ -50,6 +53,7 @@ pub fn act_as_owner(db: &Path) -> anyhow::Result<()> {
     let has_switched = switch.apply(for_store).is_ok();
     if has_switched {
         SWITCH.get_or_init(|| switch);
+        named_path::set_hook(|path, access| at_named_path(path, access));
     } else {
         let _was_never_allowed = switch.apply(Identity::Root);
     }
@@ -75,6 +79,59 @@ pub fn at_named_path<T>(path: &Path, access: impl FnOnce() -> T) -> T {
     let Some(switch) = SWITCH.get() else { return access() };
     let identity = as_root(|| Route::to(path)).identity_for(&switch.owner);
     run_as(identity, access)
+}
+
+/// Opens a file that the operator named, for reading. Unlike [`at_named_path`], this also opens a file
+/// that root has put into a directory of the store's owner, provided that no link leads to it.
+pub fn open_named(path: &Path) -> io::Result<File> {
+    match at_named_path(path, || File::open(path)) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            as_root(|| open_without_links(path)).ok_or(error)
+        }
+        opened => opened,
+    }
+}
+
+/// Reads a whole file with [`open_named`].
+pub(crate) fn read_named(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    open_named(path)?.read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+#[cfg(target_os = "linux")]
+fn open_without_links(path: &Path) -> Option<File> {
+    use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
+    let file =
+        File::from(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS).ok()?);
+    file.metadata().is_ok_and(|file| file.is_file() && file.nlink() == 1).then_some(file)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_without_links(_: &Path) -> Option<File> {
+    None
+}
+
+/// Connects to a socket in the store. Root connects as root unless it is a link, because a relay that
+/// root has started accepts commands from no other user.
+pub(crate) fn connect_in_store(path: PathBuf) -> io::Result<UnixStream> {
+    #[cfg(target_os = "linux")]
+    if SWITCH.get().is_some() {
+        use rustix::fs::{Mode, OFlags, open};
+        use std::os::fd::AsRawFd;
+
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let socket = File::from(open(&path, flags, Mode::empty())?);
+        let pinned = PathBuf::from(format!("/proc/self/fd/{}", socket.as_raw_fd()));
+        if socket.metadata().is_ok_and(|file| !file.is_symlink() && file.nlink() == 1)
+            && pinned.exists()
+        {
+            return as_root(|| UnixStream::connect(pinned));
+        }
+    }
+    UnixStream::connect(path)
 }
 
 /// Runs `access` as the store's owner, for use inside [`at_named_path`].
@@ -105,14 +162,14 @@ fn run_as<T>(identity: Identity, action: impl FnOnce() -> T) -> T {
 }
 
 impl Switch {
-    fn apply(&self, identity: Identity) -> std::io::Result<()> {
+    fn apply(&self, identity: Identity) -> io::Result<()> {
         let user = if identity == Identity::Root { &self.root } else { &self.owner };
         credentials::assume(user, identity)
     }
 }
 
 /// Finds a symbolic or hard link in `dir` that leads to anything but a file of `owner`.
-fn link_to_foreign_file(dir: &Path, owner: u32) -> Option<PathBuf> {
+pub(super) fn link_to_foreign_file(dir: &Path, owner: u32) -> Option<PathBuf> {
     fs::read_dir(dir).ok()?.flatten().find_map(|entry| {
         let (path, file) = (entry.path(), entry.metadata().ok()?);
         if file.is_dir() {

@@ -29,6 +29,7 @@ use zeolite_store::inherit_owner;
 
 pub use self::journal::with_priority;
 use super::escape::escape_controls;
+use super::identity::at_named_path;
 use crate::config::{Config, LogFormat};
 
 /// Capacity of the writer thread's queue: about a megabyte of log lines.
@@ -92,12 +93,14 @@ impl Log {
 
 /// Opens the log file for appending. It isn't world-readable, because it contains client IPs.
 fn open(path: &Path) -> io::Result<File> {
-    let is_new = !path.exists();
-    let file = File::options().append(true).create(true).mode(0o640).open(path)?;
-    if is_new {
-        inherit_owner(path);
-    }
-    Ok(file)
+    at_named_path(path, || {
+        let is_new = !path.exists();
+        let file = File::options().append(true).create(true).mode(0o640).open(path)?;
+        if is_new {
+            inherit_owner(path);
+        }
+        Ok(file)
+    })
 }
 
 pub fn lost_lines() -> u64 {

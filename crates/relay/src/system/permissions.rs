@@ -9,10 +9,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path, PathBuf};
 
 use anyhow::anyhow;
-use rustix::process::geteuid;
+use rustix::process::{geteuid, getuid};
 use zeolite_store::DATA_FILE;
 
-use super::identity::user_name;
+use super::identity::{link_to_foreign_file, user_name};
 
 const DENIED: &str = "Permission denied";
 const READ_ONLY: &str = "Read-only file system";
@@ -77,19 +77,29 @@ fn permission_advice(error: &str, db: Option<&Path>, user: u32) -> String {
     let name = user_name(user);
     // LMDB errors include no path, but always concern the store.
     let db = db.filter(|db| error.contains(&*db.to_string_lossy()) || error.contains("lmdb: "));
-    if let Some(db) = db.and_then(|db| path::absolute(db).ok())
+    // `chown -hR` follows no symbolic links, as long as the path does not end in a slash.
+    let db = db.and_then(|db| path::absolute(db.components().as_path()).ok());
+    if let Some(link) = db.as_deref().and_then(|db| link_to_foreign_file(db, user)) {
+        return format!(
+            "{} is a link to a file that does not belong to {name}. Remove it unless you made it, or \
+             else give {name} access to its target",
+            link.display()
+        );
+    }
+    if let Some(db) = db
         && let Some((file, owner)) = file_of_another_user(&db, user)
     {
         return format!(
             "{} belongs to the user {}, and this process runs as {name}. If the relay runs as {name}, \
-             give it the store: `sudo chown -RH {name} {db:?}`. Run all commands as the relay's user, \
+             give it the store: `sudo chown -hR {name} {db:?}`. Run all commands as the relay's user, \
              as `sudo zeolitectl` does",
             file.display(),
             user_name(owner)
         );
     }
+    let why = if getuid() == geteuid() { "" } else { " (root acts as the store's owner)" };
     format!(
-        "this process runs as the user {name}, who needs access to that path and to each directory \
+        "this process runs as the user {name}{why}, who needs access to that path and to each directory \
          above it; `namei -l PATH` shows their owners"
     )
 }
@@ -136,7 +146,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let advises_chown = |location: &str, process: Process| {
             let error = format!("{location}: {DENIED}");
-            advice(&error, Some(dir.path()), process).unwrap().contains("chown -RH")
+            advice(&error, Some(dir.path()), process).unwrap().contains("chown -hR")
         };
         fs::write(dir.path().join("other"), "").unwrap();
         assert!(!advises_chown("lmdb", OTHER_USER));

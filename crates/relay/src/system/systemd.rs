@@ -7,6 +7,8 @@ use std::time::Duration;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
+use super::identity::as_root;
+
 const NOTIFY_SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// Asks systemd to wait up to ten more minutes for startup.
@@ -68,7 +70,7 @@ pub(crate) fn notify(message: &str) {
     let send = || {
         UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &notify_socket_address(&name)?)
     };
-    if let Err(error) = send() {
+    if let Err(error) = as_root(send) {
         tracing::warn!(%error, "cannot send {message} to systemd");
     }
 }

@@ -13,6 +13,7 @@ use flate2::write::GzEncoder;
 use lz4_flex::frame::{FrameEncoder, FrameInfo};
 use lzma_rust2::{XzOptions, XzWriter};
 use zeolite_relay::system::escape::escape_controls;
+use zeolite_relay::system::identity::at_named_path;
 
 /// zstd's own default: about 500 MB/s, a fifth of the size.
 const ZSTD_LEVEL: i32 = 3;
@@ -90,7 +91,7 @@ struct PartFile {
 
 impl Drop for PartFile {
     fn drop(&mut self) {
-        let _gone_if_renamed = std::fs::remove_file(&self.part);
+        let _gone_if_renamed = at_named_path(&self.part, || std::fs::remove_file(&self.part));
     }
 }
 
@@ -126,7 +127,7 @@ impl Sink {
     /// export is not taken for a complete one. An existing file is an error.
     pub(crate) fn create(path: &Path, compression: Compression) -> anyhow::Result<Self> {
         check_extension(path, compression)?;
-        ensure!(!path.exists(), "{} exists already", path.display());
+        ensure!(!at_named_path(path, || path.exists()), "{} exists already", path.display());
         let mut part = path.as_os_str().to_owned();
         part.push(".part");
         let part = PathBuf::from(part);
@@ -134,7 +135,8 @@ impl Sink {
         // Use mode 0600, because the export may contain private events.
         let mut options = File::options();
         let options = options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&part).map_err(explain_full).with_context(named)?;
+        let file = at_named_path(&part, || options.open(&part));
+        let file = file.map_err(explain_full).with_context(named)?;
         let file = PartFile { file, part, path: path.to_owned() };
         let encoder = Encoder::new(Box::new(file.file.try_clone()?), compression)?;
         Ok(Self { encoder: ManuallyDrop::new(encoder), file: Some(file) })
@@ -161,7 +163,8 @@ impl Sink {
     pub(crate) fn finish(self) -> io::Result<()> {
         ManuallyDrop::into_inner(self.encoder).finish().map_err(explain_full)?;
         let Some(PartFile { file, part, path }) = &self.file else { return Ok(()) };
-        file.sync_all().and_then(|()| std::fs::rename(part, path)).map_err(explain_full)
+        let rename = || at_named_path(part, || std::fs::rename(part, path));
+        file.sync_all().and_then(|()| rename()).map_err(explain_full)
     }
 }
 

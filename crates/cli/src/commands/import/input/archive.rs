@@ -7,6 +7,8 @@ use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 
+use zeolite_relay::system::identity::at_named_path;
+
 pub(super) use self::zip_entries::visit_zip;
 use super::user_error;
 
@@ -49,7 +51,7 @@ pub(super) fn spool_to_temp_file(input: impl Read) -> io::Result<File> {
             dir.display()
         ))
     };
-    let mut file = tempfile::tempfile().map_err(failed)?;
+    let mut file = at_named_path(&std::env::temp_dir(), tempfile::tempfile).map_err(failed)?;
     let mut input = input.take(SPOOLED_GIB_MAX << 30);
     io::copy(&mut input, &mut file)
         .map_err(|error| if error.raw_os_error().is_some() { failed(error) } else { error })?;

@@ -7,6 +7,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
+use zeolite_relay::system::identity::{at_named_path, open_named};
 
 use super::format::directory_error;
 use super::{Reader, STDIN};
@@ -18,19 +19,23 @@ const CACHE_DROP_BYTES: u64 = 8 << 20;
 pub(super) fn open(path: &Path) -> io::Result<File> {
     let file = if path.as_os_str() == STDIN {
         File::from(io::stdin().as_fd().try_clone_to_owned()?)
-    } else if cfg!(target_os = "linux") && path.metadata()?.file_type().is_fifo() {
+    } else if cfg!(target_os = "linux") && is_fifo(path) {
         // A blocking open would ignore signals until a writer appears. `Reader` waits for it instead.
         let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK;
-        let fifo = rustix::fs::open(path, flags, Mode::empty())?;
+        let fifo = at_named_path(path, || rustix::fs::open(path, flags, Mode::empty()))?;
         rustix::fs::fcntl_setfl(&fifo, OFlags::empty())?;
         File::from(fifo)
     } else {
-        File::open(path)?
+        open_named(path)?
     };
     if file.metadata()?.is_dir() {
-        return Err(directory_error(path));
+        return Err(at_named_path(path, || directory_error(path)));
     }
     Ok(file)
+}
+
+fn is_fifo(path: &Path) -> bool {
+    at_named_path(path, || path.metadata()).is_ok_and(|file| file.file_type().is_fifo())
 }
 
 /// A file that is dropped from the page cache as it is read, to avoid evicting the store's pages.

@@ -6,6 +6,8 @@
 use std::fs;
 use std::path::Path;
 
+use zeolite_relay::system::identity::at_named_path;
+
 /// The files in a haven backup. Private ones come with the reason to show for skipping them.
 const HAVEN_FILES: [(&str, Option<&str>); 5] = [
     ("outbox.jsonl", None),
@@ -26,7 +28,8 @@ pub(super) fn entry_skip_reason(path: &str) -> Option<&'static str> {
 pub(super) fn file_skip_reason(path: &Path) -> Option<&'static str> {
     let (own_name, reason) = haven_file(path.file_name()?.to_str()?)?;
     let reason = reason?;
-    let Ok(entries) = fs::read_dir(path.with_file_name(".")) else { return Some(reason) };
+    let dir = path.with_file_name(".");
+    let Ok(entries) = at_named_path(&dir, || fs::read_dir(&dir)) else { return Some(reason) };
     let mut names = entries.flatten().filter_map(|entry| haven_file(entry.file_name().to_str()?));
     names.any(|(name, _)| name != own_name).then_some(reason)
 }
