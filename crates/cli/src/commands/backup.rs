@@ -28,8 +28,8 @@ pub(crate) fn backup(args: &BackupArgs, config: &Config) -> anyhow::Result<Exit>
     if let Some(keep) = args.keep {
         return rotation::run(&args.out, keep.get(), config);
     }
-    let label = Label::new(&config.db, None);
     let source = open_source(config)?;
+    let label = Label::new(&source, None);
     let copied = write_copy(&args.out, config, "backup", Some(&label), |dir| {
         copy_snapshot(source, &config.db, dir)
     })?;

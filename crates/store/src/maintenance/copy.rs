@@ -7,10 +7,13 @@ use std::path::{Path, PathBuf};
 use heed::CompactionOption;
 
 use super::copy_read_ahead::copy_to_file;
+use super::repair::RepairSource;
 use crate::Store;
 use crate::error::OpenError;
 use crate::system::{create_private_dir, free_on_disk, inherit_owner, private_file};
-use crate::tables::env::{DATA_FILE, Env, WriterLock, file_bytes, open_env_to_scan, page_bytes};
+use crate::tables::env::{
+    DATA_FILE, Env, WriterLock, existing_tables, file_bytes, open_env_to_scan, page_bytes,
+};
 use crate::tables::map::data_file;
 
 /// Why a store could not be copied. The incomplete copy is deleted.
@@ -61,6 +64,19 @@ impl CopySource {
     pub fn open_alone(dir: &Path) -> Result<Self, OpenError> {
         let Self { env, .. } = Self::open(dir)?;
         Ok(Self { env, _lock: Some(WriterLock::take_without_pid(dir)?) })
+    }
+
+    /// As [`Store::id`], but safe on a corrupt store. `None` if the id is unreadable.
+    #[doc(hidden)]
+    pub fn id(&self) -> Option<[u8; 16]> {
+        let (env, dir) = (&self.env, self.env.path());
+        if data_file(env).ok()?.is_none() {
+            // Only LMDB can read the pages on this platform.
+            return Some(Store::read_only(dir, existing_tables(dir, env.clone()).ok()?).ok()?.id());
+        }
+        // The transaction stops a writer from overwriting the pages.
+        let _txn = env.read_txn().ok()?;
+        RepairSource::open_unlocked(dir).ok()?.id()
     }
 
     /// As [`Store::backup`].

@@ -11,7 +11,7 @@ use jiff::civil::DateTime;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use zeolite_relay::system::identity::as_owner;
-use zeolite_store::Store;
+use zeolite_store::CopySource;
 
 const LABEL_FILE: &str = "backup.json";
 const LABEL_VERSION: u64 = 1;
@@ -44,9 +44,9 @@ pub(in crate::commands) struct Copy {
 }
 
 impl Label {
-    pub(super) fn new(db: &Path, serial: Option<u64>) -> Self {
+    pub(super) fn new(source: &CopySource, serial: Option<u64>) -> Self {
         let made_at = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
-        let id = as_owner(|| Store::open_read_only(db).ok().map(|store| store.id()));
+        let id = as_owner(|| source.id());
         Self { store: id.map(store_hash), made_at, serial }
     }
 

@@ -59,9 +59,7 @@ fn rotate(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<(Copied, E
         dir.display()
     );
     let last_serial = catalog::list(dir)?.iter().filter_map(Copy::serial).max().unwrap_or(0);
-    // This has the best explanation if the store is missing or unreadable.
-    open_source(config)?;
-    let label = Label::new(&config.db, Some(last_serial.saturating_add(1)));
+    let label = Label::new(&open_source(config)?, Some(last_serial.saturating_add(1)));
     let store = label.store.as_deref();
     let store = store.with_context(|| format!("{}: {REPAIR_ADVICE}", config.db.display()))?;
     // Machines that share a network file system may not see each other's lock.
