@@ -5,6 +5,7 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use serde_json::json;
 use zeolite_relay::config::Config;
+use zeolite_relay::data_dir::backup_status;
 use zeolite_relay::service::control::{
     AccessSummary, Audience, CollectorSummary, MirrorSummary, PolicyRefusal, Problem, RelayStatus,
     RunningRelay, Severity, UpstreamSummary,
@@ -38,7 +39,10 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         }
     };
     let config_drift = status.and_then(|status| config_drift(status, config));
-    let problems = status.map_or(&[][..], |status| &status.problems);
+    let problems = match status {
+        Some(status) => &status.problems,
+        None => &backup_status::problems(&config.db),
+    };
     let db = config.db.display().to_string();
     // Read errors are left for `check` and the relay's problems to explain.
     let retention = config.rules().retention;

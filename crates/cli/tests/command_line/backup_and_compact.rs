@@ -83,6 +83,23 @@ fn copies_include_unknown_files_but_not_nested_copies() {
     }
 }
 
+#[test]
+fn copies_omit_old_stores_and_the_records_of_other_backups() {
+    let dir = test_dir();
+    dir.ok("import --db store");
+    let names = ["before-restore-1", "before-repair-1", "before-compact-1", "swap-1"];
+    dir.ok("backup copies --keep 1 --db store");
+    for name in names {
+        fs::create_dir(dir.path("store").join(name)).expect("it can be made");
+    }
+    dir.ok("backup first --db store");
+    for name in names.into_iter().chain(["backup-status"]) {
+        assert!(dir.path("store").join(name).exists() && !dir.path("first").join(name).exists());
+    }
+    dir.ok("compact second --db first");
+    assert!(dir.path("first/backup.json").exists() && !dir.path("second/backup.json").exists());
+}
+
 /// A missing data file is an error if other files show that the store was in use.
 #[test]
 fn missing_data_file_is_not_treated_as_a_new_store() {

@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use zeolite_store::create_private_dir;
 
 use super::FILE_VERSION;
+use crate::metrics::problems::{Condition, Problem, Problems};
 use crate::system::clock::now;
 
 pub(super) const DIR: &str = "backup-status";
@@ -99,31 +100,30 @@ impl Record {
     }
 }
 
-/// One cause for each backup directory that needs attention.
-#[derive(Default)]
-pub(crate) struct BackupFaults {
-    pub(crate) failed: Vec<String>,
-    pub(crate) overdue: Vec<String>,
+/// Raises a problem for each backup directory whose last run failed or is overdue.
+pub(crate) fn report(db: &Path, problems: &Problems) {
+    let (mut failed, mut overdue) = (Vec::new(), Vec::new());
+    for entry in fs::read_dir(db.join(DIR)).into_iter().flatten().flatten() {
+        let path = entry.path();
+        let Ok(file) = File::open(&path) else { continue };
+        let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let Some(record) = Record::read(&file) else { continue };
+        let (dir, source) = (&record.dir, format!("recorded in {}", path.display()));
+        if let Some(error) = record.error.as_ref().filter(|_| !is_running) {
+            failed.push(format!("the last backup to {dir} failed: {error} ({source})"));
+        } else if let Some(age_s) = record.overdue_s(now().0) {
+            overdue.push(format!("no backup to {dir} for {} hours ({source})", age_s / HOUR_S));
+        }
+    }
+    problems.set(Condition::BackupFailed, failed);
+    problems.set(Condition::BackupOverdue, overdue);
 }
 
-impl BackupFaults {
-    pub(crate) fn read(db: &Path) -> Self {
-        let mut faults = Self::default();
-        for entry in fs::read_dir(db.join(DIR)).into_iter().flatten().flatten() {
-            let Ok(file) = File::open(entry.path()) else { continue };
-            let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
-            let Some(record) = Record::read(&file) else { continue };
-            let (dir, path) = (&record.dir, entry.path());
-            let source = format!("recorded in {}", path.display());
-            if let Some(error) = record.error.as_ref().filter(|_| !is_running) {
-                faults.failed.push(format!("the last backup to {dir} failed: {error} ({source})"));
-            } else if let Some(age_s) = record.overdue_s(now().0) {
-                let hours = age_s / HOUR_S;
-                faults.overdue.push(format!("no backup to {dir} for {hours} hours ({source})"));
-            }
-        }
-        faults
-    }
+/// The problems that a relay would report about the backups of the store in `db`.
+pub fn problems(db: &Path) -> Vec<Problem> {
+    let problems = Problems::default();
+    report(db, &problems);
+    problems.list()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use zeolite_store::Store;
 
 use crate::config::{Config, host_limits};
+use crate::data_dir::backup_status;
 use crate::http::HttpState;
 use crate::metrics::problems::Condition;
 use crate::mirrors::{MirrorStatus, is_connected};
@@ -65,6 +66,7 @@ impl HttpState {
         problems.set(Condition::StoreNearlyFull, low_space_warning(&self.config, store));
         problems.set(Condition::SearchStalled, history.search_stall(app, now));
         problems.set(Condition::MirrorDown, history.dead_mirrors(&self.mirrors, now));
+        backup_status::report(store.dir(), problems);
         let skipped = store.skipped();
         if std::mem::replace(&mut history.corrupt_reads, skipped) < skipped {
             let cause = format!("corrupt events were left out of query results {skipped} times");

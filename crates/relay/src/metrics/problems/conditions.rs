@@ -78,6 +78,14 @@ conditions! {
     StoreNearlyFull: Warning = "store_nearly_full",
         "Free disk space, or set `store.events_bytes_max` and reload. The limit evicts old \
          events, so preview it with `retention --dry-run`.";
+    /// The last run of `backup --keep` failed, was killed, or had to leave out a file.
+    BackupFailed: Error = "backup_failed",
+        "Fix the cause, and run the backup again. If you no longer back up to that directory, \
+         delete the file that records it.";
+    /// `backup --keep` has not run for 1.5 times its longest recent interval, and for at least 36 hours.
+    BackupOverdue: Warning = "backup_overdue",
+        "Check the cron job or timer. If you no longer back up to that directory, delete the file \
+         that records it.";
     /// The search index cannot be written or is far behind, so searches miss events.
     SearchStalled: Error = "search_stalled",
         "If the index cannot be written, free disk space and check the permissions of `search/` in \
