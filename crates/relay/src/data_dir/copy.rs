@@ -9,6 +9,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use rustix::process::geteuid;
 use zeolite_mirror::RecordsCopy;
 use zeolite_proto::Seq;
 use zeolite_store::{DATA_FILE, create_private_dir};
@@ -160,7 +161,7 @@ fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
         let mode = file.metadata()?.permissions().mode();
         write_private(&mut file, to, mode)
     } else if as_owner(|| from.is_symlink()) {
-        symlink(as_owner(|| fs::read_link(from))?, to)
+        copy_link(from, to)
     } else if as_owner(is_plain_dir) {
         create_private_dir(to)?;
         for name in list_original(from)? {
@@ -170,6 +171,22 @@ fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
     } else {
         Ok(())
     }
+}
+
+/// Copies a link to anything but a readable file.
+fn copy_link(from: &Path, to: &Path) -> io::Result<()> {
+    if let Err(error) = as_owner(|| from.metadata())
+        && error.kind() == ErrorKind::PermissionDenied
+    {
+        return Err(error);
+    }
+    // Root trusts the links in a copy that it owns, so the store's owner must not choose them.
+    if geteuid() != as_owner(geteuid) {
+        let reason =
+            "root does not copy another user's symbolic link; run the command as that user";
+        return Err(io::Error::other(reason));
+    }
+    symlink(as_owner(|| fs::read_link(from))?, to)
 }
 
 fn open_original(path: &Path) -> io::Result<File> {

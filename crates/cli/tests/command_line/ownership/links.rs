@@ -73,7 +73,7 @@ fn hard_link_to_a_file_of_root_is_not_written() {
 
 #[test]
 fn copies_do_not_include_a_file_of_root() {
-    for name in ["notes.txt", "moderation.json", "spare/access.json", "cursors/feed"] {
+    for name in ["notes.txt", "moderation.json", "spare/access.json", "consumers/feed"] {
         with_each_store(|dir| {
             let link = format!("{DB}/{name}");
             zeolite_store::create_private_dir(dir.path(&link).parent().unwrap()).unwrap();
@@ -88,6 +88,24 @@ fn copies_do_not_include_a_file_of_root() {
                     }
                 }
             }
+        });
+    }
+}
+
+#[test]
+fn copy_that_root_owns_has_no_link_of_the_owner() {
+    for (name, target) in [("spare", "root"), ("notes", "open"), ("access.json", "root/new")] {
+        with_each_store(|dir| {
+            fs::create_dir(dir.path("open")).unwrap();
+            let _is_new = fs::remove_dir_all(dir.path(&format!("{DB}/{name}")));
+            plant(dir, &format!("{DB}/{name}"), target);
+            for command in ["backup", "compact", "repair"] {
+                let flags = format!("--db {DB} --set policy.authors_only=true");
+                let ran = dir.run(&format!("{command} root/{command} {flags}"));
+                assert!(ran.code != 0 && ran.stderr.contains(name), "{command}: {ran:?}");
+                assert!(!dir.path(&format!("root/{command}/{name}")).is_symlink());
+            }
+            assert!(!dir.path("root/access.json").exists());
         });
     }
 }

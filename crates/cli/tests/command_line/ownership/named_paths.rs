@@ -30,7 +30,7 @@ fn commands_use_the_files_of_root() {
         dir.write("piped", line("c"));
         let mut shell = dir.command_of("sh", "-c");
         shell.args([&script, RELAY_BINARY]).stdin(fs::File::open(dir.path("piped")).unwrap());
-        CommandOutput::of(&mut shell).assert_counts(&[("stored", 3)]);
+        assert_eq!(CommandOutput::of(&mut shell).count("stored"), 3);
 
         dir.ok("export --out root/export --config root/relay.toml");
         assert_eq!(fs::read_to_string(dir.path("root/export")).unwrap().lines().count(), 4);

@@ -36,9 +36,8 @@ pub(super) fn copy(from: &Path, to: &Path, open: fn(&Path) -> io::Result<File>) 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         journal => journal?,
     };
+    create(to)?;
     let mut copy = File::create(to.join(FILE))?;
-    copy.set_permissions(journal.metadata()?.permissions())?;
-    inherit_owner(&to.join(FILE));
     io::copy(&mut journal, &mut copy)?;
     copy.sync_all()
 }
