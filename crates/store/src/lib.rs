@@ -96,8 +96,11 @@ pub use self::scan::unfiltered::OldestFirst;
 pub use self::scan::{Scan, ScanOptions, ScanState};
 pub use self::snapshot::Snapshot;
 pub use self::system::{create_private_dir, free_on_disk, inherit_owner};
+// Shared with the binaries, and not part of the stable API.
 pub use self::tables::env::{DATA_FILE, format_of};
 pub use self::tables::foreign::foreign_tables;
+#[doc(hidden)]
+pub use self::tables::map_size::usable_map_bytes;
 pub use self::tables::meta::FORMAT_VERSION;
 pub use self::tables::removed::RemovedBlock;
 pub use self::tables::stored_bytes::event_bytes;
@@ -167,21 +170,17 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
     create_private_dir(dir).map_err(|source| OpenError::Io { path: dir.into(), source })?;
     let lock = Arc::new(WriterLock::take(dir)?);
     maintenance::swap::recover(dir)?;
-    let opened = match open_writable(dir, &options) {
-        Err(error)
-            if error.is_out_of_memory() && options.map_bytes == limits::MAP_BYTES_DEFAULT =>
-        {
-            options.map_bytes = limits::MAP_BYTES_FALLBACK;
-            tracing::warn!(
-                "this system cannot map 1 TiB, so the store is limited to 64 GiB; set \
-                 store.map_bytes for another size"
-            );
-            open_writable(dir, &options)
-        }
-        opened => opened,
-    };
+    let map_bytes = usable_map_bytes(dir, options.map_bytes);
+    if map_bytes != options.map_bytes {
+        options.map_bytes = map_bytes;
+        tracing::warn!(
+            "this system cannot map 1 TiB, so the store is limited to {} MiB; set store.map_bytes \
+             for another size",
+            map_bytes >> 20
+        );
+    }
     let explain = |error: OpenError| error.explain_out_of_space(dir, "start again");
-    let (env, tables) = opened.map_err(explain)?;
+    let (env, tables) = open_writable(dir, &options).map_err(explain)?;
     let map = Map::locate(&env, &tables)?;
     let signed_through = SignedThrough::load(&env, &tables, &map)?;
     write::reindex::reindex(&env, &tables, &map, &options).map_err(|error| {

@@ -7,9 +7,6 @@ use std::time::Duration;
 /// process on x86-64 can address.
 pub const MAP_BYTES_DEFAULT: usize = 1 << 40;
 
-/// The map size if the default cannot be mapped: many arm64 boards can address only 512 GiB.
-pub(crate) const MAP_BYTES_FALLBACK: usize = 64 << 30;
-
 /// The map's size is a multiple of this: the largest page size of any system.
 pub(crate) const MAP_STEP_BYTES: usize = 64 << 10;
 

@@ -109,6 +109,23 @@ pub fn free_on_disk(_: &Path) -> Option<usize> {
     None
 }
 
+/// Whether the address space has a free range of this size.
+#[cfg(unix)]
+#[allow(unsafe_code, reason = "the standard library cannot reserve address space")]
+pub(crate) fn can_map(bytes: usize) -> bool {
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+    // SAFETY: the kernel chooses an unused range, which is never accessed and is released at once.
+    unsafe {
+        let start = libc::mmap(std::ptr::null_mut(), bytes, libc::PROT_NONE, flags, -1, 0);
+        start != libc::MAP_FAILED && libc::munmap(start, bytes) == 0
+    }
+}
+
+#[cfg(not(unix))]
+pub(crate) fn can_map(_: usize) -> bool {
+    true
+}
+
 /// Fills `bytes` from this offset of a file.
 #[cfg(unix)]
 pub(crate) fn read_at(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<()> {

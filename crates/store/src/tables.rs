@@ -11,6 +11,7 @@ pub(crate) mod keys;
 pub(crate) mod legacy_index;
 pub(crate) mod log;
 pub(crate) mod map;
+pub(crate) mod map_size;
 pub(crate) mod meta;
 pub(crate) mod page;
 pub(crate) mod read_ahead;

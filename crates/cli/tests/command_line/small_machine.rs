@@ -8,6 +8,7 @@ use zeolite_testkit::{CommandOutput, PATIENCE, RelayProcess, TestDir, uninterrup
 
 use crate::released_stores::released_store;
 
+mod address_space;
 mod installed_service;
 mod many_cores;
 #[cfg(feature = "search")]

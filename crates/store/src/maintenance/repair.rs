@@ -27,6 +27,7 @@ use crate::options::{Durability, Options};
 use crate::tables::data_file::{DATA_FILE, DataFile};
 use crate::tables::env::WriterLock;
 use crate::tables::keys::FIVE_BYTES_MAX;
+use crate::tables::map_size::{self, MapUse};
 use crate::write::admitter::Admitter;
 use crate::write::backlog::Removal;
 use crate::write::committer::Committer;
@@ -112,11 +113,14 @@ impl RepairSource {
         if dir.join(DATA_FILE).exists() {
             return Err(RepairError::Exists(dir.into()));
         }
+        // The new store may need more than the configured map, and about as much as the old file.
+        let file_bytes = self.source.file.pages as usize * self.source.file.page_bytes;
+        let map_bytes = |wanted| map_size::map_bytes(wanted, file_bytes, MapUse::Write);
         let options = Options {
             // Preserve the original's record of which kinds are private.
             private_kinds: self.private_kinds().unwrap_or(options.private_kinds),
             durability: Durability::Fast,
-            map_bytes: options.map_bytes.max(MAP_BYTES_DEFAULT),
+            map_bytes: map_bytes(options.map_bytes).max(map_bytes(MAP_BYTES_DEFAULT)),
             archive: false,
             ..options
         };

@@ -11,12 +11,12 @@ use heed::{CommitOrAbort, Comparator, EnvFlags, EnvOpenOptions, MdbError, RoTxn,
 pub use super::data_file::DATA_FILE;
 use super::legacy_index::{self, LegacyIndex};
 use super::map::check_catalog;
+use super::map_size::{self, MapUse};
 use super::meta::{self, FORMAT_CONVERTING, FORMAT_VERSION, FORMAT_WITHOUT_TIMES, Meta};
 use super::{NAMES, Tables, foreign, upgrade};
 use crate::error::OpenError;
 use crate::limits::{
-    MAP_BYTES_DEFAULT, MAP_BYTES_FALLBACK, MAP_STEP_BYTES, PAGE_BYTES, READERS_MAX,
-    UNWRITTEN_BYTES_MAX,
+    MAP_BYTES_DEFAULT, MAP_STEP_BYTES, PAGE_BYTES, READERS_MAX, UNWRITTEN_BYTES_MAX,
 };
 use crate::options::{Durability, Options};
 use crate::system::{inherit_owner, private_file, try_lock};
@@ -197,15 +197,12 @@ pub(crate) fn open_env_without_lock_file(dir: &Path) -> Result<Env, OpenError> {
 }
 
 fn open_read_only(dir: &Path, flags: EnvFlags) -> Result<Env, OpenError> {
-    if fs::metadata(dir.join(DATA_FILE)).map_or(0, |file| file.len()) == 0 {
+    let file_bytes = map_size::data_file_bytes(dir);
+    if file_bytes == 0 {
         return Err(OpenError::Missing(dir.into()));
     }
     foreign::reject(dir)?;
-    // Fall back for systems with a small address space. A size of 0 means the size recorded by a
-    // writer, which may be one that it tried and failed to map.
-    open_env(dir, MAP_BYTES_DEFAULT, flags)
-        .or_else(|_| open_env(dir, 0, flags))
-        .or_else(|_| open_env(dir, MAP_BYTES_FALLBACK, flags))
+    open_env(dir, map_size::map_bytes(MAP_BYTES_DEFAULT, file_bytes, MapUse::Read), flags)
 }
 
 /// Opens a store of any supported format read-only. Another process may be writing to it.

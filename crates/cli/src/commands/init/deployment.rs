@@ -62,7 +62,7 @@ impl Deployment {
             Installation::Service => SERVICE_DB.into(),
             _ => file.with_file_name("zeolite-data"),
         };
-        let size_limit = size_limit::for_store(&db);
+        let size_limit = size_limit::for_store(&db, overrides.config.store.map_bytes);
         Ok(Self { installation, file, db, overrides, old: given.config, size_limit })
     }
 

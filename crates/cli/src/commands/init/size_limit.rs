@@ -2,13 +2,10 @@
 
 use std::path::Path;
 
-use zeolite_store::{DATA_FILE, free_on_disk};
+use zeolite_store::{DATA_FILE, free_on_disk, usable_map_bytes};
 
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
-
-/// Half of the default `store.map_bytes`.
-const BYTES_MAX: u64 = 512 * GIB;
 
 /// The limit is 1/N of the available space, so that the daily job in `docs/backup.md` fits on the same
 /// disk. It needs four times the store's file: the file, the last backup, the new one, and as much again
@@ -19,18 +16,19 @@ const DISK_SHARE_DIVISOR: u64 = 6;
 const ASSUMED_FREE_BYTES: u64 = 2 * GIB;
 
 /// Returns the limit, formatted for the configuration file. The store need not exist yet.
-pub(super) fn for_store(db: &Path) -> String {
+pub(super) fn for_store(db: &Path, map_bytes: usize) -> String {
     let free = db.ancestors().find_map(free_on_disk).map_or(ASSUMED_FREE_BYTES, |free| free as u64);
-    choose_limit(free, db.join(DATA_FILE).metadata().map_or(0, |file| file.len()))
+    let stored = db.join(DATA_FILE).metadata().map_or(0, |file| file.len());
+    choose_limit(free, stored, usable_map_bytes(db, map_bytes) as u64)
 }
 
 /// The limit stays above the store's current size, so that the new configuration evicts nothing. The
 /// 25 % margin is for index keys, which can be charged more than their size on disk.
-fn choose_limit(free_bytes: u64, stored_bytes: u64) -> String {
-    let share = (free_bytes.saturating_add(stored_bytes) / DISK_SHARE_DIVISOR).min(BYTES_MAX);
-    let least = (stored_bytes + stored_bytes / 4).clamp(MIB, 2 * BYTES_MAX);
+fn choose_limit(free_bytes: u64, stored_bytes: u64, map_bytes: u64) -> String {
+    let share = (free_bytes.saturating_add(stored_bytes) / DISK_SHARE_DIVISOR).min(map_bytes / 2);
+    let least = (stored_bytes + stored_bytes / 4).max(MIB);
     let (unit, name) = if share >= 10 * GIB { (GIB, "GiB") } else { (MIB, "MiB") };
-    format!("{} {name}", (share / unit).max(least.div_ceil(unit)))
+    format!("{} {name}", (share / unit).max(least.div_ceil(unit)).min(map_bytes / unit))
 }
 
 #[cfg(test)]
@@ -47,7 +45,14 @@ mod tests {
             (20 * GIB, 60 * GIB, "75 GiB"),
             (u64::MAX, 0, "512 GiB"),
         ] {
-            assert_eq!(choose_limit(free, stored), expected);
+            assert_eq!(choose_limit(free, stored, 1024 * GIB), expected);
+        }
+    }
+
+    #[test]
+    fn limit_stays_within_a_small_map() {
+        for (stored, expected) in [(0, "80 GiB"), (100 * GIB, "125 GiB"), (150 * GIB, "160 GiB")] {
+            assert_eq!(choose_limit(u64::MAX, stored, 160 * GIB), expected);
         }
     }
 }

@@ -1,0 +1,63 @@
+//! Commands in a process that has less address space than the default map needs.
+
+use std::process::Command;
+
+use zeolite_testkit::{CommandOutput, Factory, RelayProcess, TestDir};
+
+use crate::support::{PUBKEY, TIME, test_dir};
+
+const GIB: u64 = 1 << 30;
+
+fn limited(dir: &TestDir, bytes: u64, line: &str) -> Command {
+    let script = format!(r#"ulimit -v {} && exec "$0" {line}"#, bytes / 1024);
+    let mut shell = dir.command_of("sh", "-c");
+    shell.args([&script, env!("CARGO_BIN_EXE_zeolite-relay")]);
+    shell
+}
+
+#[track_caller]
+fn ok(dir: &TestDir, bytes: u64, line: &str) -> CommandOutput {
+    let ran = CommandOutput::of(&mut limited(dir, bytes, line));
+    assert_eq!(ran.code, 0, "{line}: {ran:?}");
+    ran
+}
+
+#[test]
+fn store_can_be_served_read_copied_and_repaired() {
+    let dir = test_dir();
+    let mut factory = Factory::new(1);
+    dir.write_lines("note", &[factory.note(0, TIME, "old")]);
+    for (db, flags) in [("default", ""), ("lowered", "--set store.map_bytes=2GiB")] {
+        // Without a limit, this records a map of 1 TiB in the store.
+        dir.ok(&format!("import note --db {db}"));
+        let with_store = |command: &str| format!("{command} --db {db} {flags}");
+        let serve = with_store("serve --listen 127.0.0.1:0");
+        let relay = RelayProcess::start(&mut limited(&dir, 8 * GIB, &serve));
+        relay.client().publish(&factory.note(0, TIME, "new"));
+        for command in ["status", "stats", "check", &format!("backup {db}-backup")] {
+            ok(&dir, 8 * GIB, &with_store(command));
+        }
+        assert_eq!(ok(&dir, 8 * GIB, &with_store("export")).json_lines().len(), 2);
+        drop(relay);
+        for command in ["repair", "compact"] {
+            ok(&dir, 8 * GIB, &with_store(&format!("{command} {db}-{command}")));
+            assert_eq!(dir.export(&format!("{db}-{command}")).len(), 2);
+        }
+    }
+}
+
+#[test]
+fn init_chooses_a_limit_within_the_map() {
+    let dir = test_dir();
+    let init = format!("init public --domain a.example --owner {PUBKEY} --force");
+    let limit = || {
+        let file = dir.path("relay.toml");
+        let resolved = zeolite_relay::config::load_without_environment(Some(&file), &[], &[]);
+        resolved.unwrap().config.store.events_bytes_max.unwrap() as u64
+    };
+    ok(&dir, GIB, &init);
+    assert!(limit() <= GIB / 4, "{}", limit());
+
+    let ran = CommandOutput::of(dir.command(&init).env("ZEOLITE_STORE_MAP_BYTES", "200MiB"));
+    assert_eq!((ran.code, limit()), (0, 100 << 20), "{ran:?}");
+}
