@@ -1,9 +1,12 @@
 //! The data that the `status` command reports about a running relay.
 
 pub(super) mod checks;
+mod retention_rules;
 
 use serde::{Deserialize, Serialize};
+use zeolite_policy::RetentionRule;
 
+use self::retention_rules::ReportedRule;
 use super::HttpState;
 use crate::admin::AccessSummary;
 use crate::ingest::plugin::PolicyRefusal;
@@ -52,6 +55,15 @@ pub struct RelayStatus {
     /// The size limit in force, and its use. `None` without a limit, and from older releases.
     #[serde(default)]
     pub size_limit: Option<SizeUsage>,
+    #[serde(default)]
+    retention: Option<Vec<ReportedRule>>,
+}
+
+impl RelayStatus {
+    /// The `[[retention]]` rules in force. `None` from older releases.
+    pub fn retention_rules(&self) -> Option<Vec<RetentionRule>> {
+        self.retention.as_ref()?.iter().map(ReportedRule::parse).collect()
+    }
 }
 
 impl HttpState {
@@ -74,6 +86,7 @@ impl HttpState {
             config_error: None,
             history_s: history_since.map(|since| clock::steady().0.saturating_sub(since.0)),
             size_limit: SizeUsage::current(&app.store, &app.policy, &app.metrics),
+            retention: Some(self.config.retention.iter().map(ReportedRule::new).collect()),
             policy_refusals: Vec::new(),
         }
     }

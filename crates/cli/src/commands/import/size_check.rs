@@ -14,7 +14,8 @@ const DAY_S: u64 = 86_400;
 
 /// The state of the store before the import.
 pub(super) struct SizeCheck {
-    /// The command's configuration, with the running relay's size limit if that is lower.
+    /// The command's configuration, with the running relay's size limit if that is lower, and with
+    /// its retention rules if the command has none or the relay has not applied them.
     pub(super) config: Config,
     before: SizeUsage,
     last_seq: u64,
@@ -26,6 +27,13 @@ impl SizeCheck {
         let mut config = config.clone();
         let limits = in_force.map(|usage| usage.bytes_max as usize).into_iter();
         config.store.events_bytes_max = limits.chain(config.store.events_bytes_max).min();
+        if let Some(status) = status
+            && let Some(rules) = status.retention_rules()
+            && (config.retention.is_empty()
+                || status.unapplied_settings.iter().any(|key| key.starts_with("retention")))
+        {
+            config.retention = rules;
+        }
         // A missing store is empty. The import itself reports why any other cannot be opened.
         let store = config.store.events_bytes_max.and_then(|_| open_to_read(&config).ok());
         let measure = || SizeUsage::of(store.as_ref()?, &config.rules().retention).ok()?;
