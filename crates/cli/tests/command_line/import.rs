@@ -68,7 +68,8 @@ fn import_applies_write_policy_only_with_policy_flag() {
     dir.ok("import --db store").assert_counts(&[]);
     let moderation = format!("{{\"banned_pubkeys\":[{{\"what\":\"{banned}\"}}]}}");
     dir.write("store/moderation.json", moderation.as_bytes());
-    let ran = dir.ok("import events.ndjson --db store --config rules.toml --policy");
+    let ran = dir.run("import events.ndjson --db store --config rules.toml --policy");
+    assert_eq!(ran.code, 3, "one event is too old to be kept");
     ran.assert_counts(&[("read", 13), ("stored", 7), ("refused", 6)]);
     for reason in [
         "3 blocked: this author may not write here (line 7, line 8, line 9)",
@@ -78,7 +79,7 @@ fn import_applies_write_policy_only_with_policy_flag() {
         assert!(ran.stderr.contains(reason), "no {reason:?} in {}", ran.stderr);
     }
     let line = "import events.ndjson --db store --config rules.toml";
-    dir.ok(line).assert_counts(&[("read", 13), ("stored", 6), ("duplicate", 7)]);
+    dir.run(line).assert_counts(&[("read", 13), ("stored", 6), ("duplicate", 7)]);
 }
 
 #[test]

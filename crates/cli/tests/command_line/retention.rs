@@ -1,6 +1,7 @@
 //! The `retention` command.
 
 mod eviction;
+mod warnings;
 
 use serde_json::{Value, json};
 use zeolite_testkit::{Factory, TestDir, now};
@@ -108,8 +109,11 @@ fn size_limit_evicts_oldest_events_first() {
     assert_eq!(left.len(), expected, "nothing newer than the oldest is gone");
     assert_eq!(run("")["size"]["events"], 0);
     // `--policy` rejects events older than the eviction watermark.
-    let again = dir.ok("import events.ndjson --policy --db store --config rules.toml \
-         --set store.events_bytes_max=1MiB");
+    let again = dir.run(
+        "import events.ndjson --policy --db store --config rules.toml \
+         --set store.events_bytes_max=1MiB",
+    );
+    assert_eq!(again.code, 3);
     let older = (2_000 - expected) as u64;
     again.assert_counts(&[("read", 2_000), ("duplicate", expected as u64), ("refused", older)]);
     assert!(again.stderr.contains("blocked: older than this relay keeps"), "{}", again.stderr);

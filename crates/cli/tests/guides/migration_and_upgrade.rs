@@ -27,6 +27,7 @@ fn migration_guide_works() {
 
     let [strfry, haven, sqlite] = ["strfry", "haven", "sqlite"].map(|text| notes(0, text));
     guide.dir.write_lines("strfry.jsonl", &strfry);
+    let lost = strfry[0]["id"].clone();
     guide.mock_command(
         "bin/strfry",
         r#"[ "$1" = export ] && cat strfry.jsonl || wc -l < strfry.jsonl"#,
@@ -44,6 +45,18 @@ fn migration_guide_works() {
     guide.run_remaining();
     guide.assert_config_applied();
     assert_eq!(ids_at(&guide.servers[0].url), ids_of(&[strfry, haven, sqlite].concat()));
+
+    // The check notices a lost event, and an export that was cut short.
+    let page = include_str!("../../../../docs/migration.md");
+    let mut blocks = page.split("```sh\n").filter_map(|block| block.split("\n#>").next());
+    let check = blocks.find(|block| block.starts_with("strfry") && block.contains("check.txt"));
+    let check = check.expect("the page has a check").replace('\n', " ");
+    guide.run(&format!(r#"zeolitectl delete '{{"ids":[{lost}]}}'"#), &[]);
+    guide.run(&format!("! ({check})"), &[]);
+    guide.run(&check, &[]);
+    guide.mock_command("bin/strfry", r#"[ "$1" = export ] && head -1 strfry.jsonl || echo 9"#);
+    guide.run(&format!("! ({check})"), &[]);
+
     let unlisted = Factory::new(1).note(0, now(), "the policy program does not know me");
     assert!(!guide.servers[0].client().try_publish(&unlisted).expect("an answer").0);
 }

@@ -66,6 +66,24 @@ fn once_run_evicts_the_oldest_events_down_to_the_size_limit() {
 }
 
 #[test]
+fn initial_sync_that_does_not_fit_names_a_limit_that_does() {
+    let events = large_notes(BASE, 30);
+    let upstream = Relay::start("");
+    publish(&upstream.url, &events);
+    let advice = "store.events_bytes_max = \"4 MiB\" would fit";
+
+    let mirror = Mirror::new();
+    let small = mirror.run(&upstream.url, "--once --set store.events_bytes_max=1MiB");
+    assert!(small.code == 0 && small.stderr.contains(advice), "{small:?}");
+    let raised = mirror.run(&upstream.url, "--once --set store.events_bytes_max=4MiB");
+    assert!(!raised.stderr.contains("does not fit"), "{raised:?}");
+    assert_eq!(mirror.ids(), ids_of(&events));
+
+    let relay = mirror_of(&upstream.url, SIZE_LIMIT_CONFIG);
+    eventually("the relay warns", || relay.log().contains("initial sync does not fit"));
+}
+
+#[test]
 fn flood_mirrored_without_a_size_limit_is_later_evicted_before_history() {
     let mut factory = Factory::new(1);
     let mut note = |author, at| factory.draft(author).at(at).padded_to(50_000).build();

@@ -140,7 +140,7 @@ fn import_into_a_running_relay_evicts_oldest_first_and_status_says_so() {
     let relay = dir.serve(&format!("db {LIMIT}"));
     relay.client().publish_all(&history);
     dir.write_lines("more", &flood_events(&json!([]), |_| now()));
-    dir.ok("import more --db db");
+    assert_eq!(dir.run("import more --db db").code, 3);
     await_under_limit(&relay);
     assert_eq!(count_stored(&dir, "db", &history), 0);
     await_problem(&dir, "history_shrinking");
@@ -220,7 +220,7 @@ fn fast_import_does_not_outrun_eviction_on_a_small_disk() {
     let note = |at: u64| factory.draft(at as usize % 20).at(start + at).padded_to(28_000).build();
     let notes: Vec<_> = (0..800).map(note).collect();
     dir.write_lines("notes", &notes);
-    dir.ok("import notes --db db");
+    assert_eq!(dir.run("import notes --db db").code, 3);
     assert_eq!(count_stored(&dir, "db", &notes[600..]), 200);
     let file_bytes = std::fs::metadata(dir.path("db/data.mdb")).unwrap().len();
     assert!(file_bytes < 13 << 20, "{file_bytes} bytes leave the search index little space");
