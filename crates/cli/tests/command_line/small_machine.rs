@@ -11,6 +11,7 @@ use crate::released_stores::released_store;
 mod address_space;
 mod installed_service;
 mod many_cores;
+mod scheduled_backups;
 #[cfg(feature = "search")]
 mod search_index;
 
@@ -46,9 +47,10 @@ int statvfs(const char *path, struct statvfs *disk) {
 /// The disk is full when `moderation.json` is copied.
 const FULL_AFTER_EVENTS: &str = r#"
 #include <errno.h>
-#include <unistd.h>
+#include <glob.h>
 int fsync(int fd) {
-  if (access("copy/moderation.json", F_OK) == 0) { errno = ENOSPC; return -1; }
+  glob_t found;
+  if (glob("copy/{,*/*/}moderation.json", GLOB_BRACE, 0, &found) == 0) { errno = ENOSPC; return -1; }
   return 0;
 }
 "#;
@@ -154,6 +156,21 @@ fn interrupted_copy_is_removed_and_killed_copy_does_not_open() {
         assert_eq!(run_until("SIGKILL"), None, "{command}");
         let served = RelayProcess::try_start(&mut dir.command("--listen 127.0.0.1:0 --db copy"));
         assert!(served.is_err_and(|log| log.contains("unfinished")), "{command}");
+    }
+}
+
+#[test]
+fn interrupted_copy_leaves_the_files_of_others() {
+    let source = SIGNAL_DURING_COPY_SHIM.replace(
+        "kill(getpid(), SIGNAL)",
+        r#"symlink("x", "copy/theirs"); kill(getpid(), SIGTERM)"#,
+    );
+    for command in ["backup", "compact", "repair"] {
+        let dir = released_store(FORMAT_VERSION);
+        let line = format!("{command} copy --db store");
+        assert_eq!(CommandOutput::of(&mut command_with_shim(&dir, &source, &line)).code, 130);
+        let left = std::fs::read_dir(dir.path("copy")).unwrap().map(|it| it.unwrap().file_name());
+        assert_eq!(Vec::from_iter(left), ["theirs"], "{command}");
     }
 }
 
