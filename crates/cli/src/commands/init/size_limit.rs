@@ -7,9 +7,9 @@ use zeolite_store::{DATA_FILE, free_on_disk, usable_map_bytes};
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// The limit is 1/N of the available space, so that the daily job in `docs/backup.md` fits on the same
-/// disk. It needs four times the store's file: the file, the last backup, the new one, and as much again
-/// as headroom. The file can reach 1.25 times the limit, and the rest is for the search index.
+/// The limit is 1/N of the available space, so that `backup --keep` can keep two copies of a full store
+/// on the same disk. The file can reach 1.25 times the limit, so the store, two copies and the one being
+/// written take five times the limit. The last sixth is for headroom and the search index.
 const DISK_SHARE_DIVISOR: u64 = 6;
 
 /// Free space to assume if the file system doesn't report it.
