@@ -6,7 +6,7 @@ mod links;
 mod named_paths;
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 use std::process::Command;
 
@@ -76,6 +76,21 @@ fn files_of_every_command_belong_to_the_owner_of_the_directory() {
     dir.ok("repair service/repaired --db service/relay");
     for path in all_files(&dir.path("service")).keys() {
         assert_eq!(owner(path), owner(&dir.path("service")), "{}", path.display());
+    }
+}
+
+#[test]
+fn library_gives_new_files_to_the_owner_but_not_the_targets_of_links() {
+    let Some(dir) = with_service_directory() else { return };
+    dir.write("hard", "");
+    fs::hard_link(dir.path("hard"), dir.path("service/zeolite.lock")).unwrap();
+    symlink("../symbolic", dir.path("service/data.mdb")).unwrap();
+    for db in ["service", DB] {
+        zeolite_store::open(&dir.path(db), zeolite_store::Options::default()).unwrap();
+    }
+    assert!(all_files(&dir.path(DB)).keys().all(|path| owner(path) == SERVICE));
+    for name in ["hard", "symbolic"] {
+        assert_eq!(owner(&dir.path(name)), owner(&dir.path("")), "{name}");
     }
 }
 

@@ -40,6 +40,10 @@ fn commands_use_the_files_of_root() {
                 assert_eq!(dir.export(&format!("{parent}/{command}")).len(), 4);
             }
         }
+        for _ in 0..2 {
+            dir.ok("backup root/daily --keep 1 --config root/relay.toml");
+        }
+        assert_eq!(fs::read_dir(dir.path("root/daily")).unwrap().count(), 1);
         assert!(all_files(&dir.path("root")).keys().all(|path| owner(path).0 == 0));
         assert!(all_files(&dir.path(DB)).keys().all(|path| owner(path) == SERVICE));
     }

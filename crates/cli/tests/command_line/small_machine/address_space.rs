@@ -58,6 +58,7 @@ fn init_chooses_a_limit_within_the_map() {
     ok(&dir, GIB, &init);
     assert!(limit() <= GIB / 4, "{}", limit());
 
+    std::fs::remove_file(dir.path("relay.toml")).unwrap();
     let ran = CommandOutput::of(dir.command(&init).env("ZEOLITE_STORE_MAP_BYTES", "200MiB"));
     assert_eq!((ran.code, limit()), (0, 100 << 20), "{ran:?}");
 }
