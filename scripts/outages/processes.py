@@ -86,6 +86,7 @@ class Relay(Server):
             "db = 'db'",
             f"listen = '127.0.0.1:{self.port}'",
             f"metrics.listen = '127.0.0.1:{self.monitor_port}'",
+            f"relay.urls = ['{self.url}']",
             "clients.trusted_proxies = ['127.0.0.1']",
             "server.ping_s = 3600",
             "search.enabled = false",

@@ -165,6 +165,13 @@ def search_stalls(relay: Relay) -> Steps:
     yield from keep_publishing(relay)
 
 
+@fires("LastingWarning")
+def messages_become_public(relay: Relay) -> Steps:
+    relay.start()
+    yield
+    relay.reload("auth.private_kinds = []")
+
+
 @fires("Unhealthy", "StoreNotWritable", health="writing fails")
 def disk_fails(relay: Relay) -> Steps:
     relay.start()

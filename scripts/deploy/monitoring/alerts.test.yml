@@ -10,7 +10,7 @@ tests:
       - { series: 'zeolite_store_room_bytes', values: 50x400 }
       - { series: 'zeolite_healthy', values: 1x387 0x13 }
       - { series: 'zeolite_problem{condition="search_stalled",severity="error"}', values: 0x387 1x13 }
-      - { series: 'zeolite_problem{condition="access_widened",severity="warning"}', values: 1x400 }
+      - { series: 'zeolite_problem{condition="access_widened",severity="warning"}', values: 0x334 1x66 }
       - { series: 'zeolite_publish_seconds_count', values: 0+600x400 }
       - { series: 'zeolite_events_bytes_max', values: 1600x400 }
       - { series: 'zeolite_evicted_bytes_total', values: 0x300 100x100 }
@@ -48,6 +48,7 @@ tests:
       - { series: 'zeolite_store_room_bytes', values: 0x400 }
       - { series: 'zeolite_healthy{instance="alone"}', values: 0x400 }
       - { series: 'zeolite_problem{condition="search_stalled",severity="error"}', values: 1x400 }
+      - { series: 'zeolite_problem{condition="access_widened",severity="warning"}', values: 1x400 }
       - { series: 'zeolite_problem{condition="store_full",severity="error"}', values: 1x400 }
       - { series: 'zeolite_publish_seconds_count', values: 0+6x370 2220+600x30 }
       - { series: 'zeolite_events_bytes_max', values: 1600x400 }
@@ -76,7 +77,20 @@ tests:
     promql_expr_test:
       - expr: count(ALERTS{alertstate="firing"})
         eval_time: 390m
-        exp_samples: [{ value: 20 }]
+        exp_samples: [{ value: 21 }]
+  - name: a warning fires after an hour, unless it has an alert of its own
+    interval: 1m
+    input_series:
+      - { series: 'zeolite_problem{condition="certificate_expiring",severity="warning"}', values: 1x70 }
+      - { series: 'zeolite_problem{condition="messages_public",severity="warning"}', values: 1x70 }
+      - { series: 'zeolite_problem{condition="access_widened",severity="warning"}', values: 0x10 1x60 }
+      - { series: 'zeolite_problem{condition="store_nearly_full",severity="warning"}', values: 1x70 }
+    promql_expr_test:
+      - expr: count by (alertname, condition) (ALERTS{alertstate="firing"})
+        eval_time: 61m
+        exp_samples:
+          - { labels: '{alertname="ZeoliteLastingWarning",condition="certificate_expiring"}', value: 1 }
+          - { labels: '{alertname="ZeoliteLastingWarning",condition="messages_public"}', value: 1 }
   - name: of two upstreams, only the unread one is named
     interval: 1m
     input_series:

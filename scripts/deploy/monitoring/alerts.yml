@@ -32,6 +32,15 @@ groups:
           summary: "{{ $labels.instance }} reports the problem {{ $labels.condition }}"
           description: Run zeolitectl status for the cause and the remedy. See docs/reference/problems.md
 
+      - alert: ZeoliteLastingWarning
+        # ZeoliteStoreNearlyFull covers the excluded condition.
+        expr: zeolite_problem{severity="warning", condition!="store_nearly_full"} == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has reported the warning {{ $labels.condition }} for an hour"
+          description: Run zeolitectl status for the cause and the remedy. See docs/reference/problems.md
+
       - alert: ZeoliteStoreNotWritable
         # A mirror between two relays has no store.
         expr: avg_over_time(zeolite_store_writable[2m]) < 0.5 and zeolite_store_file_bytes > 0
