@@ -193,16 +193,26 @@ impl Admin {
     }
 
     /// Removes stored and archived events for the `delete` command. Blocks until that is committed.
-    pub(crate) fn delete(&self, seqs: Vec<u64>, archived: &[String]) -> anyhow::Result<()> {
+    pub(crate) fn delete(
+        &self,
+        seqs: Vec<u64>,
+        archived: &[String],
+        filters: Option<&str>,
+    ) -> anyhow::Result<()> {
         let seqs: Vec<_> = seqs.into_iter().map(Seq).collect();
         let archived = archived.iter().map(|id| id.parse().map(ArchivePart::Event));
-        let archived = archived.collect::<Result<_, _>>()?;
-        if !seqs.is_empty() {
-            if let Some(node) = &self.node {
-                node.remove_events(&self.ids_of(&seqs)?)?;
-            }
-            tracing::info!(events = seqs.len(), "the delete command removes events");
+        let archived: Vec<_> = archived.collect::<Result<_, _>>()?;
+        if !seqs.is_empty()
+            && let Some(node) = &self.node
+        {
+            node.remove_events(&self.ids_of(&seqs)?)?;
         }
+        tracing::info!(
+            events = seqs.len(),
+            archived = archived.len(),
+            filters,
+            "the delete command removes events"
+        );
         self.enforcer.remover.remove_now(seqs, archived)
     }
 

@@ -350,7 +350,9 @@ impl<'a> Service<'a> {
             Request::Import { events, is_trusted } => {
                 json!(control::import(&relay.core, &events, is_trusted)?)
             }
-            Request::Delete { seqs, archived } => json!(relay.http.admin.delete(seqs, &archived)?),
+            Request::Delete { seqs, archived, filters } => {
+                json!(relay.http.admin.delete(seqs, &archived, filters.as_deref())?)
+            }
         })
     }
 

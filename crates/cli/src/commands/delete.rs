@@ -71,7 +71,7 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
         };
         if let Some(relay) = &relay {
             notify_mirrors()?;
-            relay.delete(&seqs, &archived)?;
+            relay.delete_selected_by(&filters, &seqs, &archived)?;
             // Notify again, in case a mirror resynced these timestamps during the deletion.
             notify_mirrors()?;
         } else if let Some(writer) = &mut writer {

@@ -164,3 +164,13 @@ fn failed_handshakes_of_one_client_are_logged_at_a_limited_rate() {
     let lines = log.matches("handshake failed client=203.0.113.7 peer=127.0.0.1 cause=").count();
     assert!((1..ATTEMPTS).contains(&lines) && log.contains("without the Upgrade"), "{log}");
 }
+
+#[test]
+fn delete_logs_its_filters() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    relay.client().publish(&Factory::new(1).note(0, TIME, "x"));
+    dir.ok(r#"delete --db db {"kinds":[1]} {"kinds":[7]}"#);
+    let fields = format!("events=1 archived=0 filters={:?}", r#"[{"kinds":[1]},{"kinds":[7]}]"#);
+    eventually("the deletion is logged", || relay.log().contains(&fields));
+}

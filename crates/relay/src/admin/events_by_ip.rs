@@ -67,7 +67,7 @@ impl Admin {
                 note_removal(&self.dir, &times).context("cannot record the removal for the mirrors")
             };
             notify_mirrors()?;
-            self.delete(seqs, &[])?;
+            self.delete(seqs, &[], None)?;
             // Notify again, because a mirror may have rescanned these timestamps during the
             // removal.
             notify_mirrors()?;

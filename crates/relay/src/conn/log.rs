@@ -150,7 +150,7 @@ pub(crate) fn log_failed_handshake(client: IpAddr, peer: IpAddr, cause: &str) {
 }
 
 /// Formats filters with each list truncated, so that 500 authors don't hide the other conditions.
-fn summarize_filters(filters: &[Filter]) -> String {
+pub(crate) fn summarize_filters(filters: &[Filter]) -> String {
     let truncate_lists = |filter: &Filter| {
         let mut filter = json!(filter);
         let members = filter.as_object_mut().into_iter().flat_map(|members| members.values_mut());

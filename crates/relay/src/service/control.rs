@@ -18,13 +18,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use serde_json::value::RawValue;
-use zeolite_proto::{Event, EventId, EventParser, Outcome, Seq};
+use zeolite_proto::{Event, EventId, EventParser, Filter, Outcome, Seq};
 use zeolite_store::inherit_owner;
 
 use super::config_file::ActiveConfigFile;
 use super::ipc::Channel;
 use super::start_lock;
 pub use crate::admin::{AccessSummary, Audience};
+use crate::conn::log::summarize_filters;
 use crate::data_dir::access;
 pub use crate::http::status::RelayStatus;
 pub use crate::ingest::plugin::PolicyRefusal;
@@ -52,6 +53,8 @@ pub(super) enum Request {
     Delete {
         seqs: Vec<u64>,
         archived: Vec<String>,
+        /// The filters that selected the events, for the log. Older releases omit them.
+        filters: Option<String>,
     },
 }
 
@@ -116,10 +119,22 @@ impl RunningRelay {
 
     /// Removes stored and archived events, blocking until that is committed.
     pub fn delete(&self, seqs: &[Seq], archived: &[EventId]) -> anyhow::Result<()> {
+        self.delete_selected_by(&[], seqs, archived)
+    }
+
+    /// Like [`Self::delete`], and makes the relay log the filters that selected the events.
+    #[doc(hidden)]
+    pub fn delete_selected_by(
+        &self,
+        filters: &[Filter],
+        seqs: &[Seq],
+        archived: &[EventId],
+    ) -> anyhow::Result<()> {
         let seqs = seqs.iter().map(|seq| seq.0).collect();
         self.send_request(&Request::Delete {
             seqs,
             archived: archived.iter().map(EventId::to_string).collect(),
+            filters: (!filters.is_empty()).then(|| summarize_filters(filters)),
         })
     }
 
