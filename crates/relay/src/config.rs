@@ -1,6 +1,7 @@
 //! The configuration. `Config` mirrors the file: the setting `store.archive` is
-//! `config.store.archive`.
+//! `config.store.archive`. Newer settings are in [`ExtraSettings`].
 
+mod extra;
 pub(crate) mod host_limits;
 mod ineffective_settings;
 mod resolve;
@@ -23,6 +24,8 @@ use zeolite_session::{LoginTerms, SessionLimits};
 use zeolite_settings::secrets::{hide_password, hide_possible_secrets};
 use zeolite_settings::{Setting, Table, Value, parse_bytes, text};
 
+pub use extra::ExtraSettings;
+use extra::all_settings;
 pub(crate) use resolve::UPGRADE_VARIABLE;
 pub use resolve::{load, load_without_environment};
 pub use tables::*;
@@ -46,6 +49,8 @@ const UPPER_BOUNDS: [(&str, &str); 8] = [
 #[derive(Debug)]
 pub struct Resolved {
     pub config: Config,
+    /// The settings that `config` has no field for.
+    pub extra: ExtraSettings,
     pub warnings: Vec<String>,
     /// The unparsed value of each setting, by key.
     values: BTreeMap<String, Value>,
@@ -286,7 +291,7 @@ impl Config {
 
     fn print(&mut self, line: impl Fn(Setting<'_>) -> String) -> String {
         let (mut out, mut table) = (String::new(), String::new());
-        for setting in self.settings("") {
+        for setting in all_settings(self, &mut ExtraSettings::default()) {
             if setting.table != table {
                 table.clone_from(&setting.table);
                 out += &match table.split_once('.') {
@@ -327,10 +332,10 @@ impl Config {
         Rules { of_kinds: self.kind.clone(), retention, own_urls, ..self.policy.clone() }
     }
 
-    pub(crate) fn rules_digest(&self) -> RulesDigest {
+    pub(crate) fn rules_digest(&self, extra: &ExtraSettings) -> RulesDigest {
         let rules = self.rules();
         let evicts = rules.retention.bytes_max.is_some() || !rules.retention.rules.is_empty();
-        let hash = Sha256::digest(format!("{rules:?} {:?}", self.limits));
+        let hash = Sha256::digest(format!("{rules:?} {:?}{}", self.limits, extra.changed_rules()));
         RulesDigest {
             digest: u128::from_be_bytes(*hash.first_chunk().expect("a hash is longer")),
             evicts,

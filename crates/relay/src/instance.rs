@@ -11,7 +11,7 @@ use zeolite_mirror::{HostShare, Settings};
 
 use crate::admin::{Announcer, Enforcer};
 use crate::cluster::{Identity, Node};
-use crate::config::Config;
+use crate::config::{Config, ExtraSettings};
 use crate::data_dir::access;
 use crate::data_dir::relay_key::RelayKey;
 use crate::http::accept::{Tls, accept, listen, listen_for_metrics};
@@ -39,7 +39,10 @@ pub(crate) struct Relay {
 
 impl Relay {
     /// Starts an embedded relay. It is never reloaded, so mirrors and TLS share its runtime.
-    pub(crate) fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
+    pub(crate) fn start(
+        config: Config,
+        extra: &ExtraSettings,
+    ) -> anyhow::Result<(SocketAddr, Core)> {
         let listener = listen(config.listen)?;
         let addr = listener.local_addr().context("cannot get the listen address")?;
         let certificate = Certificate::load(&config.tls)?;
@@ -53,7 +56,7 @@ impl Relay {
         };
         let inherited = InheritedState::default();
         let mut relay =
-            Self::open(config, identity, &listener, &mut None, inherited, start_mirrors)?;
+            Self::open(config, extra, identity, &listener, &mut None, inherited, start_mirrors)?;
         let tasks = TlsTasks::new(relay.core.runtime().handle());
         relay.serve(Vec::new(), certificate.map(|certificate| Tls { certificate, tasks }));
         Ok((addr, relay.core))
@@ -66,6 +69,7 @@ impl Relay {
     /// back.
     pub(crate) fn open(
         mut config: Config,
+        extra: &ExtraSettings,
         identity: Option<Identity>,
         listener: &std::net::TcpListener,
         store: &mut Option<OpenStore>,
@@ -75,7 +79,7 @@ impl Relay {
         let connections_max = reserve_descriptors(&mut config);
         config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
         let role = Role::Relay { connections_max };
-        let mut core = Core::open(&config, role, store.take(), inherited)?;
+        let mut core = Core::open(&config, extra, role, store.take(), inherited)?;
         match Self::open_http(config, identity, listener, &core, prepare_mirrors) {
             Ok((http, listener)) => {
                 // Do this last, so that a failed start leaves the saved restrictions unchanged.

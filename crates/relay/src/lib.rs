@@ -28,6 +28,8 @@
 //! `config.store.archive`. Values that you assign directly are not range-checked. `config::load`
 //! reads a configuration file and the `ZEOLITE_` environment variables, and validates them just as
 //! the binary does. Unlike `Config::default()`, it also scales the memory limits to the machine.
+//! Newer settings, such as `auth.republish`, are in [`ExtraSettings`]. `config::load` returns them
+//! as `extra`, for [`start_with`].
 //!
 //! The relay has its own threads and its own runtime. You can call `start` and `stop`, or drop the
 //! relay, inside `#[tokio::main]` and `#[tokio::test]` with either runtime flavour, but all three
@@ -78,7 +80,7 @@ pub mod upkeep;
 
 use std::net::SocketAddr;
 
-use crate::config::Config;
+use crate::config::{Config, ExtraSettings};
 pub use crate::http::Monitor;
 pub use crate::ingest::EventGate;
 use crate::instance::Relay;
@@ -98,7 +100,16 @@ pub use crate::service::signals::ignore_hangups;
 /// used, or if `config` would [publish a private store](data_dir::is_exposure). Nothing is left
 /// running after an error.
 pub fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
-    outside_runtime(|| Relay::start(config))
+    start_with(config, ExtraSettings::default())
+}
+
+/// Like [`start`], with the settings that `Config` has no field for.
+///
+/// # Errors
+///
+/// As for [`start`].
+pub fn start_with(config: Config, extra: ExtraSettings) -> anyhow::Result<(SocketAddr, Core)> {
+    outside_runtime(|| Relay::start(config, &extra))
 }
 
 /// Starts a relay as [`start`] does, while the caller's tokio runtime continues its other tasks. If the
@@ -108,5 +119,17 @@ pub fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
 ///
 /// As for [`start`].
 pub async fn start_async(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
-    in_background(|| start(config)).await?
+    start_async_with(config, ExtraSettings::default()).await
+}
+
+/// Like [`start_async`], with the settings that `Config` has no field for.
+///
+/// # Errors
+///
+/// As for [`start`].
+pub async fn start_async_with(
+    config: Config,
+    extra: ExtraSettings,
+) -> anyhow::Result<(SocketAddr, Core)> {
+    in_background(|| start_with(config, extra)).await?
 }

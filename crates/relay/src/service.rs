@@ -232,6 +232,7 @@ impl<'a> Service<'a> {
         let prepare_mirrors = |core: &Core, share| self.mirrors.update(core, &setup.mirrors, share);
         Relay::open(
             config,
+            &setup.resolved.extra,
             setup.identity.clone(),
             &self.listener,
             store,

@@ -42,7 +42,7 @@ use self::size_check::SizeCheck;
 use self::tally::{InputProblem, Tally};
 use super::{Exit, disk, terminal};
 use crate::args::ImportArgs;
-use zeolite_relay::config::Config;
+use zeolite_relay::config::{Config, ExtraSettings};
 use zeolite_relay::service::control::{RelayStatus, RunningRelay};
 use zeolite_relay::system::identity::at_named_path;
 use zeolite_relay::system::{default_pool_size, lower_thread_priority, tune_allocator_for_pools};
@@ -61,7 +61,13 @@ const EXTRA_WORKERS: usize = 2;
 const FORWARDING_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
-    run_until(args, config, "run the command again with --private", terminal::stop_on_signal)
+    run_until(
+        args,
+        config,
+        &ExtraSettings::default(),
+        "run the command again with --private",
+        terminal::stop_on_signal,
+    )
 }
 
 /// Runs an import with the caller's own signal handling. `stop` creates the cancellation token, and
@@ -69,6 +75,7 @@ pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
 pub(super) fn run_until(
     args: &ImportArgs,
     config: &Config,
+    extra: &ExtraSettings,
     private_advice: &str,
     stop: impl FnOnce(&Runtime) -> anyhow::Result<CancellationToken>,
 ) -> anyhow::Result<Exit> {
@@ -96,7 +103,7 @@ pub(super) fn run_until(
     }
     let size_check = args.to.is_none().then(|| SizeCheck::begin(config, status.as_ref()));
     let config = size_check.as_ref().map_or(config, |check| &check.config);
-    let import = Import { args, config, stop, bar: progress_bar(args) };
+    let import = Import { args, config, extra, stop, bar: progress_bar(args) };
     let ended = runtime.block_on(async {
         match &args.to {
             Some(url) => remote::run(&import, url).await,
@@ -152,6 +159,7 @@ fn deliver_pending_signal(runtime: &Runtime) {
 struct Import<'a> {
     args: &'a ImportArgs,
     config: &'a Config,
+    extra: &'a ExtraSettings,
     stop: CancellationToken,
     bar: ProgressBar,
 }

@@ -1,7 +1,8 @@
 //! A publicly readable relay collects nothing that an upstream serves only to its members.
 
 use serde_json::{Value, json};
-use zeolite_testkit::{RelayProcess, eventually, ids_of};
+use zeolite_relay::config;
+use zeolite_testkit::{CommandOutput, RelayProcess, eventually, ids_of};
 
 use crate::collector::harness::Collector;
 use crate::collector::people::{ALICE, BOB, People};
@@ -121,11 +122,11 @@ fn collector_copies_members_only_posts_only_once_its_relay_is_private() {
 }
 
 #[test]
-fn two_way_mirror_copies_members_only_posts_only_while_make_public_is_set() {
+fn two_way_mirror_copies_members_only_posts_only_while_republishing_is_on() {
     let mut fixture = Fixture::new();
     let table = table(&fixture.private_relay.url, "dir = 'both'");
     let relay = fixture.serve(&table);
-    let posts = fixture.check_only_messages_arrive();
+    let mut posts = fixture.check_only_messages_arrive();
     fixture.await_status("missing: events that the upstream serves only after authentication");
     let own = fixture.people.note(ALICE);
     relay.client().publish(&own);
@@ -134,10 +135,44 @@ fn two_way_mirror_copies_members_only_posts_only_while_make_public_is_set() {
         !member.query("own", &json!({"ids": [own["id"]]})).is_empty()
     });
 
-    fixture.reload(&format!("auth.make_public = true\n{table}"));
-    fixture.store.await_events(&posts);
-    fixture.reload(&table);
-    fixture.check_only_messages_arrive();
+    for setting in ["auth.make_public", "auth.republish"] {
+        fixture.reload(&format!("{setting} = true\n{table}"));
+        fixture.store.await_events(&posts);
+        fixture.reload(&table);
+        posts = fixture.check_only_messages_arrive();
+    }
+}
+
+#[test]
+fn republishing_relay_keeps_messages_private_despite_a_mistake_in_private_kinds() {
+    let mut fixture = Fixture::new();
+    let config = format!("auth.republish = true\n{}", table(&fixture.private_relay.url, ""));
+    let relay = fixture.serve(&config);
+    let (posts, messages) = fixture.post();
+    fixture.store.await_events(&[posts.clone(), messages].concat());
+    fixture.store.write("a.toml", &format!("auth.private_kinds = [78]\n{config}"));
+    let reload = CommandOutput::of(&mut fixture.store.0.command_of(RELAY, "reload --db db"));
+    assert!(reload.code == 1 && reload.stderr.contains("[4, 1059] private"), "{reload:?}");
+    assert_eq!(ids_at(&relay.url), ids_of(&posts));
+
+    fixture.store.write("a.toml", &config.replace("republish", "make_public"));
+    let warnings = fixture.store.relay("config --config a.toml").stderr;
+    assert!(warnings.contains("replace it with auth.republish"), "{warnings}");
+}
+
+#[test]
+fn embedded_relay_republishes_if_told_to() {
+    let mut fixture = Fixture::new();
+    let (posts, _) = fixture.post();
+    let path = |name| fixture.store.0.path(name);
+    let table =
+        table(&fixture.private_relay.url, "").replace("'key'", &format!("{:?}", path("key")));
+    fixture.store.write("a.toml", &format!("auth.republish = true\n{table}"));
+    let mut loaded = config::load_without_environment(Some(&path("a.toml")), &[], &[]).unwrap();
+    loaded.config.db = path("db");
+    loaded.config.listen.set_port(0);
+    let (addr, _relay) = zeolite_relay::start_with(loaded.config, loaded.extra).unwrap();
+    eventually("the posts are public", || ids_at(&format!("ws://{addr}")) == ids_of(&posts));
 }
 
 #[test]

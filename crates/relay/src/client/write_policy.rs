@@ -14,6 +14,7 @@ use crate::system::clock;
 
 impl ConnReader<'_> {
     pub(super) fn check_write_policy(&self, event: EventRef<'_>) -> Result<(), Reason> {
+        self.app.extra.check_write(event)?;
         let policy = self.app.policy.current();
         if has_own_key(event.kind()) {
             return self.check_by_sender(&policy, event);

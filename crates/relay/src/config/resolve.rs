@@ -11,8 +11,9 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use zeolite_proto::CpuFeature;
 use zeolite_settings::secrets::{HIDDEN, SECRET_KEY, has_secret, hide_possible_secrets};
-use zeolite_settings::{Setting, Table, Value, read};
+use zeolite_settings::{Setting, Value, read};
 
+use super::extra::{ExtraSettings, all_settings};
 use super::ineffective_settings;
 use super::unknown_keys::{RETIRED_SETTINGS, Replacement, hint};
 use super::{Config, Resolved, TABLE_ARRAYS, looks_like_secret_key, usable_memory};
@@ -127,7 +128,8 @@ pub(super) fn resolve(
     let mut config = Config::with_table_arrays(|array| {
         (0..).take_while(|at| sources.contains_key(&format!("{array}.{at}"))).count()
     });
-    let mut settings = config.settings("");
+    let mut extra = ExtraSettings::default();
+    let mut settings = all_settings(&mut config, &mut extra);
     let default = |setting: &Setting<'_>| Some((setting.key.clone(), setting.default.clone()?));
     let mut values: BTreeMap<_, _> = settings.iter().filter_map(default).collect();
     // The keys that were given a value, even a wrong one.
@@ -177,7 +179,7 @@ pub(super) fn resolve(
             errors.push(format!("{}: {why}", sources[&table]));
         }
     }
-    let mut resolved = Resolved { config, warnings, values, sources, file: None };
+    let mut resolved = Resolved { config, extra, warnings, values, sources, file: None };
     if errors.is_empty() {
         errors = resolved.derive_and_validate();
     }

@@ -207,7 +207,8 @@ fn uncommented_example_equals_default_config() {
 #[test]
 fn reference_lists_every_setting() {
     let mut config = Config::with_table_arrays(|_| 1);
-    let settings = config.settings("");
+    let mut extra = ExtraSettings::default();
+    let settings = all_settings(&mut config, &mut extra);
     let row = |setting: &Setting<'_>| {
         let name = setting.key.replace(".0.", ".");
         let default = match &setting.default {
@@ -223,4 +224,18 @@ fn reference_lists_every_setting() {
         format!("| key | default | accepts | meaning |\n|---|---|---|---|\n{rows}")
     });
     zeolite_testkit::check_tables("docs/reference/settings.md", &tables.collect::<Vec<_>>());
+}
+
+/// Mirrors save the digest with their sync state, and resync if it changes.
+#[test]
+fn extra_settings_change_the_rules_digest_only_if_they_differ_from_their_defaults() {
+    let digest = |file| {
+        let resolved = read(file);
+        resolved.config.rules_digest(&resolved.extra).digest.to_be_bytes()
+    };
+    let config = read("").config;
+    let released = Sha256::digest(format!("{:?} {:?}", config.rules(), config.limits));
+    assert_eq!(digest(""), released[..16]);
+    assert_eq!(digest("auth.republish = false"), digest(""));
+    assert_ne!(digest("auth.republish = true"), digest(""));
 }

@@ -88,7 +88,9 @@ impl MirroredStore {
             access::standalone_authenticated_kinds(core.config(), core.store())
         };
         Self {
-            authenticated_kinds: authenticated_kinds.map(Arc::new),
+            authenticated_kinds: authenticated_kinds
+                .filter(|_| !core.app().extra.auth_republish)
+                .map(Arc::new),
             verifier: yields.then(|| Arc::new(Verifier::new(VERIFIER_KEYS_MAX))),
             down_plugin: mirror.down_plugin.clone(),
             plugin: plugin.map(Arc::new),
@@ -188,7 +190,9 @@ impl MirroredStore {
             policy = Arc::new(policy.without_authors_only());
         }
         let publisher = if self.is_trusted { Publisher::Trusted } else { Publisher::Carrier };
-        let gate = EventGate::new(config, publisher).with_policy(&policy, &self.store);
+        let gate = EventGate::new(config, publisher)
+            .with_policy(&policy, &self.store)
+            .with_extra(&app.extra);
         let mut rejections = Vec::with_capacity(events.len());
         let mut accepted = Vec::with_capacity(events.len());
         for event in events {

@@ -57,7 +57,7 @@ use zeolite_store::{Admitter, Committer, Store};
 
 use super::supervisor::Supervisor;
 use super::{AppState, InheritedState, OpenStore, Role};
-use crate::config::Config;
+use crate::config::{Config, ExtraSettings};
 use crate::data_dir::retention_floor;
 use crate::ingest::plugin::{PluginContext, PluginThread, PolicyRefusals};
 use crate::ingest::{
@@ -99,6 +99,7 @@ pub(super) struct Threads {
 /// left running after an error.
 pub(super) fn start(
     config: &Config,
+    extra: &ExtraSettings,
     role: Role,
     (store, admitter, committer): OpenStore,
     inherited: &InheritedState,
@@ -110,7 +111,7 @@ pub(super) fn start(
     let clock = DeletionClock::start(&store).context("read the store")?;
     let queue = ingest_queue(role, &store, pool_size);
     let (to_fanout, fanout_inbox) = mpsc::channel(FANOUT_INBOX_MESSAGES);
-    let app = AppState::new(config, role, store, inherited, &queue, to_fanout)?;
+    let app = AppState::new(config, extra, role, store, inherited, &queue, to_fanout)?;
     clear_outdated_watermark(&app)?;
     let contacts =
         ContactLists::load(&app.store, &app.policy).context("cannot read the contact lists")?;

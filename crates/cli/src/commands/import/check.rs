@@ -12,7 +12,7 @@ use super::chunk::{Chunk, Item};
 use super::scan::{ScanItem, Scanner};
 use super::tally::{Location, Tally};
 use zeolite_relay::EventGate;
-use zeolite_relay::config::Config;
+use zeolite_relay::config::{Config, ExtraSettings};
 use zeolite_relay::data_dir::policy::PolicyState;
 use zeolite_relay::data_dir::retention_floor;
 use zeolite_relay::system::clock::now;
@@ -31,6 +31,7 @@ pub(super) struct CheckedChunk<E> {
 /// The checks that run before signature verification. Shared by all workers.
 pub(super) struct Prechecks {
     config: Config,
+    extra: ExtraSettings,
     publisher: Publisher<'static>,
     retention: Retention,
     /// Set only with `--policy`.
@@ -43,7 +44,13 @@ impl Prechecks {
         let is_trusted = import.args.protected || import.args.no_verify;
         let publisher = if is_trusted { Publisher::Trusted } else { Publisher::Carrier };
         let retention = import.config.rules().retention;
-        Self { config: import.config.clone(), publisher, retention, policy: None }
+        Self {
+            config: import.config.clone(),
+            extra: import.extra.clone(),
+            publisher,
+            retention,
+            policy: None,
+        }
     }
 
     /// Adds the policy that a relay with this configuration and store would apply.
@@ -60,7 +67,7 @@ impl Prechecks {
     fn for_chunk(&self) -> ChunkChecks<'_> {
         let gate = EventGate::new(&self.config, self.publisher);
         let gate = match &self.policy {
-            Some((policy, store)) => gate.with_policy(policy, store),
+            Some((policy, store)) => gate.with_policy(policy, store).with_extra(&self.extra),
             None => gate,
         };
         ChunkChecks { gate, prechecks: self, now: now() }

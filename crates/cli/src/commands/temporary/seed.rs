@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use tokio_util::sync::CancellationToken;
-use zeolite_relay::config::Config;
+use zeolite_relay::config::{Config, ExtraSettings};
 
 use crate::args::ImportArgs;
 use crate::commands::{Exit, import};
@@ -36,7 +36,8 @@ pub(super) fn fill(
     // Retention is for the relay to apply, and is no reason not to start it.
     config.store.events_bytes_max = None;
     config.retention.clear();
-    let exit = import::run_until(&args, &config, PRIVATE_FILE_ADVICE, |_| Ok(stop.clone()))
+    let extra = ExtraSettings::default();
+    let exit = import::run_until(&args, &config, &extra, PRIVATE_FILE_ADVICE, |_| Ok(stop.clone()))
         .context("the relay did not start; --seed needs a readable file of events")?;
     match exit {
         Exit::Done => {}
