@@ -29,6 +29,8 @@ const JOURNAL_HEADER: &str = "zeolite swap 1";
 /// A replacement in progress. It locks out writers, and discards the new store unless committed.
 pub struct Swap {
     dir: PathBuf,
+    /// The directories that did not exist before, innermost first.
+    created: Vec<PathBuf>,
     _lock: WriterLock,
 }
 
@@ -36,10 +38,12 @@ impl Swap {
     /// Locks the data directory `dir`, and creates an empty [staging directory](Self::staging_dir).
     pub fn begin(dir: &Path) -> Result<Self, OpenError> {
         let io = |source| OpenError::Io { path: dir.into(), source };
+        let missing = dir.ancestors().take_while(|it| !exists(it) && *it != Path::new(""));
+        let created = missing.map(Path::to_owned).collect();
         create_private_dir(dir).map_err(io)?;
         let lock = WriterLock::take_without_pid(dir)?;
         recover(dir)?;
-        let swap = Self { dir: dir.into(), _lock: lock };
+        let swap = Self { dir: dir.into(), created, _lock: lock };
         create_private_dir(&swap.staging_dir()).map_err(io)?;
         Ok(swap)
     }
@@ -57,9 +61,14 @@ impl Swap {
     /// Moves the new store in, which must be closed and on disk. The entries that it replaces, and
     /// the `obsolete` ones, go to the new subdirectory `old_name`. Returns that directory, unless
     /// there was nothing to keep.
-    pub fn commit(self, old_name: &str, obsolete: &[&str]) -> Result<Option<PathBuf>, OpenError> {
+    pub fn commit(
+        mut self,
+        old_name: &str,
+        obsolete: &[&str],
+    ) -> Result<Option<PathBuf>, OpenError> {
         let io = |source| OpenError::Io { path: self.dir.join(JOURNAL), source };
         self.write_journal(old_name, obsolete).map_err(io)?;
+        self.created.clear();
         recover(&self.dir)
     }
 
@@ -92,6 +101,12 @@ impl Drop for Swap {
     fn drop(&mut self) {
         if !exists(&self.dir.join(JOURNAL)) {
             let _the_next_writer_retries = fs::remove_dir_all(self.staging_dir());
+        }
+        if !self.created.is_empty() {
+            let _best_effort = WriterLock::remove_file(&self.dir);
+            for dir in &self.created {
+                let _fails_unless_empty = fs::remove_dir(dir);
+            }
         }
     }
 }

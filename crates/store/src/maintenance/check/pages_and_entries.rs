@@ -31,6 +31,16 @@ pub struct StoreCheck {
     pub entries: Option<Result<CheckReport, ReadError>>,
 }
 
+impl StoreCheck {
+    /// Describes the first corruption that was found, if there is any.
+    pub fn first_problem(self) -> Result<Option<String>, OpenError> {
+        let Some(report) = self.entries.transpose()? else {
+            return Ok(self.damaged_pages.first().map(ToString::to_string));
+        };
+        Ok(report.problems.first().map(ToString::to_string))
+    }
+}
+
 /// Runs [`check_pages`](crate::check_pages) and [`Store::check`], with about half of their disk reads.
 /// Another process may write to the store meanwhile. It fails if the store is open in this process.
 pub fn check_store(

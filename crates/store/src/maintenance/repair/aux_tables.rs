@@ -35,11 +35,7 @@ pub(super) fn copy_rows(
     dir: &Path,
     options: Options,
 ) -> Result<Copied, RepairError> {
-    if let Some(found) = source.meta_entry(FORMAT).map(u32::from_be_bytes)
-        && found > FORMAT_VERSION
-    {
-        return Err(OpenError::Format { found, expected: FORMAT_VERSION }.into());
-    }
+    source.check_format()?;
     let (store, ..) = crate::open(dir, options)?;
     let (env, tables) = (&store.0.env, &store.0.tables);
     if let Some(note) = source.meta_bytes(ACCESS_META_KEY) {
@@ -162,6 +158,16 @@ impl RemovedSeqs {
 }
 
 impl Source {
+    /// Fails if a later release wrote the store.
+    pub(super) fn check_format(&self) -> Result<(), OpenError> {
+        match self.meta_entry(FORMAT).map(u32::from_be_bytes) {
+            Some(found) if found > FORMAT_VERSION => {
+                Err(OpenError::Format { found, expected: FORMAT_VERSION })
+            }
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn table(&self, name: &str) -> Option<TreeRoot> {
         self.catalog.as_ref()?.table(name)
     }

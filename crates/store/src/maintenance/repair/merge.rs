@@ -49,6 +49,7 @@ impl RepairSource {
         progress: &mut dyn FnMut(u64),
     ) -> Result<MergeReport, RepairError> {
         let source = &self.source;
+        source.check_format()?;
         let mut importer = TombstoneImporter { target, writer, now, batch: Vec::new() };
         importer.import_keyed_by_id_or_author(source)?;
         importer.import_keyed_by_address(self)?;
