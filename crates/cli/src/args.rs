@@ -16,8 +16,8 @@ use self::admin_help::admin_help;
 use self::init_and_invite::{INIT_HELP, INVITE_HELP};
 pub use self::init_and_invite::{InitArgs, InviteArgs, RelayPurpose};
 use self::long_help::{
-    BACKUP_HELP, EXAMPLES, EXPORT_HELP, IMPORT_HELP, RELOAD_HELP, REPAIR_HELP, RETENTION_HELP,
-    SEED_HELP, TEMPORARY_HELP, UPGRADE_HELP,
+    BACKUP_HELP, EXAMPLES, EXPORT_HELP, IMPORT_HELP, RELOAD_HELP, REPAIR_HELP, RESTORE_HELP,
+    RETENTION_HELP, SEED_HELP, TEMPORARY_HELP, UPGRADE_HELP,
 };
 use self::wrapping::wrap_help;
 
@@ -121,14 +121,17 @@ pub enum Command {
     Stats,
     /// Check the store for corruption: pages, checksums and every cross-reference
     Check,
-    /// Write a compacted copy of the store, to reclaim disk space
-    Compact(OutArgs),
+    /// Rewrite the store without its free pages, to reclaim disk space
+    Compact(RebuildArgs),
     /// Write a consistent copy of the store, even while the relay is running
     #[command(after_long_help = BACKUP_HELP)]
     Backup(BackupArgs),
-    /// Recover everything readable from a corrupt store into a new one
+    /// Restore a backup, keeping what has been stored since
+    #[command(after_long_help = RESTORE_HELP)]
+    Restore(RestoreArgs),
+    /// Recover everything readable from a corrupt store
     #[command(after_long_help = REPAIR_HELP)]
-    Repair(OutArgs),
+    Repair(RebuildArgs),
     /// Manage a running relay (NIP-86): bans, allowlist, relay name and more
     #[command(after_long_help = admin_help())]
     Admin(AdminArgs),
@@ -296,10 +299,24 @@ fn copy_count(text: &str) -> Result<NonZeroUsize, &'static str> {
 }
 
 #[derive(Args, Debug)]
-pub struct OutArgs {
+pub struct RestoreArgs {
+    /// A backup, or the directory of `backup --keep`, to use its newest copy
+    #[arg(value_name = "BACKUP")]
+    pub backup: PathBuf,
+    /// Build the restored store and print the summary, but then discard it
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+pub struct RebuildArgs {
     /// Output directory, which must not exist yet
     #[arg(value_name = "OUT")]
-    pub out: PathBuf,
+    pub out: Option<PathBuf>,
+    /// Replace the store with the result, and keep the old one in a subdirectory
+    #[arg(long)]
+    pub in_place: bool,
 }
 
 impl Cli {
@@ -402,6 +419,8 @@ mod tests {
             "zeolite-relay backup",
             "zeolite-relay backup copies --keep 0",
             "zeolite-relay repair",
+            "zeolite-relay repair out --in-place",
+            "zeolite-relay restore",
             "zeolite-relay exprot",
         ] {
             assert!(Cli::try_parse_from(line.split(' ')).is_err(), "{line}");

@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod check;
+mod compact;
 mod config_fallback;
 mod delete;
 mod disk;
@@ -10,6 +11,7 @@ mod eviction_notice;
 mod export;
 mod filters;
 mod import;
+pub(crate) mod in_place;
 mod init;
 mod invite;
 mod manuals;
@@ -17,6 +19,7 @@ mod members;
 mod output_dir;
 mod reload;
 mod repair;
+mod restore;
 pub(crate) mod restore_lines;
 mod retention;
 mod search;
@@ -144,6 +147,7 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
     }
     if uses_store(command) && !matches!(command, Some(Command::Config { .. })) {
         identity::act_as_owner(&resolved.config.db)?;
+        in_place::finish_interrupted(&resolved.config.db)?;
     }
     if let Some(command) = command {
         startup_wait::wait_for_relay(command, &resolved.config.db)?;
@@ -168,8 +172,9 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
         Some(Command::Status { json }) => status::run(*json, config),
         Some(Command::Stats) => stats::run(config),
         Some(Command::Check) => check::run(config),
-        Some(Command::Compact(args)) => backup::compact(args, config),
+        Some(Command::Compact(args)) => compact::run(args, config),
         Some(Command::Backup(args)) => backup::backup(args, config),
+        Some(Command::Restore(args)) => restore::run(args, config),
         Some(Command::Repair(args)) => repair::run(args, config),
         Some(Command::Admin(args)) => admin::run(args, config),
         Some(Command::Init(_)) => unreachable!("init runs without a configuration"),

@@ -65,6 +65,7 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
     crash::explain(FAILED);
     if cli.into.is_none() {
         identity::act_as_owner(&config.db)?;
+        crate::commands::in_place::finish_interrupted(&config.db)?;
     }
     tune_allocator_for_pools();
     let Selection { mirrors, notes } = selection;

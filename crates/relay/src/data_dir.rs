@@ -33,6 +33,8 @@ pub(crate) mod non_member_file;
 pub mod policy;
 pub(crate) mod relay_key;
 pub(crate) mod removals;
+#[doc(hidden)]
+pub mod restore;
 pub mod retention_floor;
 pub mod secret_key;
 pub(crate) mod tombstones;
@@ -40,12 +42,15 @@ pub(crate) mod tombstones;
 /// The file of used NIP-98 tokens, which prevents replays of admin requests even after a restart.
 pub const USED_REQUESTS_FILE: &str = "admin-used.json";
 
+/// The file of the eviction journal.
+pub(crate) const EVICTION_FILE: &str = "eviction.json";
+
 /// The format version that [`write_json`] writes. A file without a `version` field is version 1.
 const FILE_VERSION: u64 = 1;
 
 /// Advice for a corrupt store, worded to follow the store's path in an error message.
-pub const REPAIR_ADVICE: &str = "it is damaged; restore a backup, or salvage the readable events \
-    into a new store: `zeolite-relay repair OUT`, with the same --config or --db";
+pub const REPAIR_ADVICE: &str = "it is damaged; with the same --config or --db, run `zeolite-relay \
+    restore BACKUP`, or salvage the readable events with `zeolite-relay repair --in-place`";
 
 /// State files whose presence proves that the directory has held a store.
 const STATE_FILES: [&str; 4] =
@@ -54,6 +59,7 @@ const STATE_FILES: [&str; 4] =
 /// Opens the store for writing, creating it if necessary. Fails if state files exist but the
 /// database is missing, because a new empty store would hide the data loss.
 pub fn open(dir: &Path, options: Options) -> anyhow::Result<(Store, Admitter, Committer)> {
+    zeolite_store::finish_swap(dir).map_err(advise)?;
     if is_unfinished_copy(dir) {
         bail!(
             "{} holds an unfinished backup, compaction or repair, and no events; use another copy, or \
@@ -63,9 +69,9 @@ pub fn open(dir: &Path, options: Options) -> anyhow::Result<(Store, Admitter, Co
     }
     if let Some(left) = sign_of_lost_events(dir) {
         bail!(
-            "{DATA_FILE} in {} is missing or empty, and {left} is there: the events are lost. Restore \
-             {DATA_FILE} from a backup. `zeolite-relay repair OUT` makes an empty store with the same \
-             members, bans and key",
+            "{DATA_FILE} in {} is missing or empty, and {left} is there: the events are lost. Run \
+             `zeolite-relay restore BACKUP`. Without a backup, `zeolite-relay repair --in-place` makes \
+             an empty store with the same members, bans and key",
             dir.display()
         );
     }

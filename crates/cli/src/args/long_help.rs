@@ -23,9 +23,9 @@ Flags override environment variables (ZEOLITE_DB, ZEOLITE_LIMITS_FILTERS_MAX, ..
 override the file named by --config or ZEOLITE_CONFIG, which overrides the defaults. To see
 every setting and where its value came from, run `zeolite-relay config`.
 
-All commands except compact, repair and retention work while the relay is running; import,
-delete and admin then go through the relay. A command that talks to the relay waits up to 60
-seconds if the relay is still starting.
+All commands except compact, repair, restore and retention work while the relay is running;
+import, delete and admin then go through the relay. A command that talks to the relay waits up
+to 60 seconds if the relay is still starting.
 
 For admin, backup, check, export, invite, members, scan, stats, status and delete --dry-run, an
 error in the configuration file is only a warning, as long as it is clear which store to use.
@@ -36,8 +36,8 @@ Exit codes:
   2  usage or configuration error; nothing was done
   3  finished, but found a problem: `check` found corruption, `export` or `scan` skipped corrupt
      events, `import --strict` rejected lines, `backup` or `compact` skipped a file, `repair` lost
-     data, imported events do not fit, or `status` found no healthy relay. Also: a corrupt store
-     kept the relay from starting
+     data, `restore` has a warning, imported events do not fit, or `status` found no healthy
+     relay. Also: a corrupt store kept the relay from starting
   130  interrupted; everything that was acknowledged is stored";
 
 pub(super) const TEMPORARY_HELP: &str = "\
@@ -128,20 +128,37 @@ first, but never the last good one.
 Example:
   zeolite-relay backup /var/backups/zeolite --keep 7";
 
+pub(super) const RESTORE_HELP: &str = "\
+Stop the relay first. The backup is verified, and never modified. The result has the backup's
+events and every readable event of the current store, except those that their authors have
+deleted, or that are banned. Events that you removed with `delete` come back.
+
+If the backup is of this store, today's members and bans apply. If it is of another store, the
+members and bans of both apply, and the relay gets the backup's key. The stricter access
+restrictions always apply.
+
+The old store is kept in a subdirectory, so the disk needs space for both. If the command is
+killed, you have either the old store or the new one; run it again to finish.
+
+The exit code is 3 if the store was restored, but a warning needs your attention before you start
+the relay. To upload someone's events to their relays instead, see `zeolite-mirror --restore`.
+
+Examples:
+  zeolite-relay restore /var/backups/zeolite --dry-run
+  zeolite-relay restore /var/backups/zeolite";
+
 pub(super) const REPAIR_HELP: &str = "\
-Stop the relay first. The corrupt store is never modified. OUT receives every event with a valid
-checksum and id, regardless of the current rules and limits, plus the archive and the
+Stop the relay first. The corrupt store is never modified. The new store receives every event
+with a valid checksum and id, regardless of the current rules and limits, plus the archive and the
 tombstones. It also receives the files that backup copies: invited members, bans, roles and the
 relay's key. Afterwards, mirrors reread their upstreams and the relay rebuilds its search index.
+If you have a backup, use `restore` instead, which also fills the gaps.
 
 The summary shows what was recovered and what was lost. The exit code is 0 if nothing was lost
-and 3 otherwise. Either way, OUT is a valid store.
-
-Run this as the relay's user. OUT needs as much disk space as the original store.
+and 3 otherwise. Either way, the new store is valid. It needs as much disk space as the original.
 
 Example:
-  zeolite-relay repair --db zeolite-data repaired
-  mv zeolite-data damaged && mv repaired zeolite-data";
+  zeolite-relay repair --in-place";
 
 pub(super) const RETENTION_HELP: &str = "\
 Each [[retention]] table in the configuration file is a rule for how long to keep events. The

@@ -2,8 +2,6 @@
 //! still open it.
 
 pub(super) mod catalog;
-#[path = "compact.rs"]
-mod compact;
 mod rotation;
 mod space;
 
@@ -16,7 +14,6 @@ use zeolite_relay::system::identity::{as_owner, at_named_path};
 use zeolite_store::{CopyError, CopySource};
 
 use self::catalog::Label;
-pub(crate) use self::compact::compact;
 use super::output_dir::Destination;
 use super::{Exit, disk, terminal};
 use crate::args::BackupArgs;
@@ -29,7 +26,7 @@ pub(crate) fn backup(args: &BackupArgs, config: &Config) -> anyhow::Result<Exit>
         return rotation::run(&args.out, keep.get(), config);
     }
     let source = open_source(config)?;
-    let label = Label::new(&source, None);
+    let label = Label::new(&source, &config.db, None);
     let copied = write_copy(&args.out, config, "backup", Some(&label), |dir| {
         copy_snapshot(source, &config.db, dir)
     })?;
@@ -46,7 +43,7 @@ fn copy_snapshot(source: CopySource, db: &Path, dir: &Path) -> anyhow::Result<u6
 }
 
 /// Drops the error's source chain, because its message already includes the source.
-fn without_source(error: CopyError) -> anyhow::Error {
+pub(super) fn without_source(error: CopyError) -> anyhow::Error {
     anyhow::Error::msg(error)
 }
 

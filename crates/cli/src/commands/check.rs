@@ -3,15 +3,17 @@
 
 use anyhow::Context;
 use indicatif::ProgressBar;
-use zeolite_store::{CheckProgress, CheckStep, OpenError, check_store};
+use zeolite_store::{CheckProgress, CheckStep, OpenError, StoreCheck, check_store};
 
 use super::store::foreign_tables_warning;
 use super::{Exit, terminal};
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::{REPAIR_ADVICE, advise};
 
+const PROGRESS_TEMPLATE: &str = "{msg} {wide_bar} {pos}/{len} (left: {eta})";
+
 pub(crate) fn run(config: &Config) -> anyhow::Result<Exit> {
-    let bar = terminal::progress_bar(Some(0), "{msg} {wide_bar} {pos}/{len} (left: {eta})");
+    let bar = terminal::progress_bar(Some(0), PROGRESS_TEMPLATE);
     let is_intact = is_intact(config, &bar);
     bar.finish_and_clear();
     match is_intact {
@@ -65,6 +67,23 @@ fn is_intact(config: &Config, bar: &ProgressBar) -> anyhow::Result<bool> {
             terminal::print_error(format_args!("the check cannot continue: {error}"));
             Ok(false)
         }
+    }
+}
+
+/// Runs `check` with a progress bar, and describes the first corruption that it finds.
+pub(super) fn first_problem(
+    check: impl FnOnce(&mut dyn FnMut(CheckStep<'_>)) -> Result<StoreCheck, OpenError>,
+) -> anyhow::Result<Option<String>> {
+    let bar = terminal::progress_bar(Some(0), PROGRESS_TEMPLATE);
+    let checked = check(&mut |step| {
+        if let CheckStep::Progress(progress) = step {
+            show_progress(progress, &bar);
+        }
+    });
+    bar.finish_and_clear();
+    match checked.and_then(StoreCheck::first_problem) {
+        Err(error) if error.is_damage() => Ok(Some(error.to_string())),
+        checked => checked.map_err(advise),
     }
 }
 

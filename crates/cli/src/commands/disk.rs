@@ -38,7 +38,7 @@ pub(crate) fn is_full(path: &Path) -> bool {
     free_bytes(path).is_some_and(|free| free < FULL_BELOW_BYTES)
 }
 
-fn free_bytes(path: &Path) -> Option<u64> {
+pub(super) fn free_bytes(path: &Path) -> Option<u64> {
     free_on_disk(path).map(|bytes| bytes as u64)
 }
 

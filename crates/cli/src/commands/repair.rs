@@ -1,4 +1,4 @@
-//! `repair`: rebuilds a corrupt store's readable data into a new store, leaving the original as is.
+//! `repair`: rebuilds a corrupt store's readable data into a new store, and keeps the original.
 
 use std::path::{Path, PathBuf, absolute};
 
@@ -12,14 +12,52 @@ use zeolite_store::{DATA_FILE, RepairCount, RepairError, RepairReport, RepairSou
 
 use super::output_dir::Destination;
 use super::store::{ensure_exists, foreign_tables_warning};
-use super::{Exit, disk, in_use, terminal};
-use crate::args::OutArgs;
+use super::{Exit, disk, in_place, in_use, terminal};
+use crate::args::RebuildArgs;
 
 const IN_USE_ADVICE: &str = "stop it first, or events written during the repair would be missing \
     from the copy";
 
-pub(crate) fn run(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
-    let out = &args.out;
+const UNCHANGED: &str = "the repair failed, and nothing was changed";
+
+pub(crate) fn run(args: &RebuildArgs, config: &Config) -> anyhow::Result<Exit> {
+    match &args.out {
+        Some(out) => repair_into(out, config),
+        None => repair_in_place(config),
+    }
+}
+
+fn repair_in_place(config: &Config) -> anyhow::Result<Exit> {
+    let has_events = data_dir::sign_of_lost_events(&config.db).is_none();
+    if has_events {
+        ensure_exists(config)?;
+    }
+    let swap = in_place::begin(config)?;
+    let source = has_events.then(|| swap.old_store()).transpose().map_err(explain_error)?;
+    in_place::ensure_no_foreign_tables(config)?;
+    let staging = swap.staging_dir();
+    let build = || {
+        let report = build_events(source.as_ref(), &staging, config)?;
+        ensure!(
+            report.as_ref().is_none_or(|it| it.events.kept > 0 || it.events.lost == Some(0)),
+            "no event is readable; run `restore` with a backup. To start again with an empty store \
+             and the same members, remove {} and run this command again",
+            config.db.join(DATA_FILE).display()
+        );
+        state_files(report.as_ref(), config)?.finish_own(&staging)?;
+        data_dir::remember_access_in_copy(config, &staging)?;
+        in_place::verify(&swap)?;
+        Ok(report)
+    };
+    let report = build().map_err(|error| {
+        explain_disk_full(error, &config.db, data_file_bytes(config)).context(UNCHANGED)
+    })?;
+    let is_lossless = summarize(report.as_ref());
+    in_place::commit(swap, "repair", &FilesCopy::entries_of_store(), config)?;
+    Ok(if is_lossless { Exit::Done } else { Exit::Findings })
+}
+
+fn repair_into(out: &Path, config: &Config) -> anyhow::Result<Exit> {
     let source = match data_dir::sign_of_lost_events(&config.db) {
         Some(_) => None,
         None => Some(open_source(config)?),
@@ -32,16 +70,9 @@ pub(crate) fn run(args: &OutArgs, config: &Config) -> anyhow::Result<Exit> {
     let destination = Destination::create("repair", out)?;
     let (report, failures) =
         build_store(source.as_ref(), &destination, config).map_err(|error| {
-            explain_disk_full(error, out, config)
-                .context("the repair failed, and nothing was changed")
+            explain_disk_full(error, out, data_file_bytes(config)).context(UNCHANGED)
         })?;
-    let is_lossless = match &report {
-        Some(report) => summarize(report),
-        None => {
-            terminal::say(format_args!("{DATA_FILE} is missing or empty, so all events are lost"));
-            false
-        }
-    };
+    let is_lossless = summarize(report.as_ref());
     for failure in &failures {
         terminal::print_error(format_args!("{failure:#}; the new store has everything else"));
     }
@@ -68,29 +99,31 @@ fn open_source(config: &Config) -> anyhow::Result<RepairSource> {
     source.map_err(|error| in_use(error, IN_USE_ADVICE)).context("cannot read the store")
 }
 
-fn explain_error(error: RepairError) -> anyhow::Error {
+pub(super) fn explain_error(error: RepairError) -> anyhow::Error {
     match error {
         RepairError::Open(error) => advise(error),
         error => error.into(),
     }
 }
 
-/// If the disk at `out` is full, adds that to the error, along with the space a repair needs.
-fn explain_disk_full(error: anyhow::Error, out: &Path, config: &Config) -> anyhow::Error {
-    let is_store_full = matches!(error.downcast_ref(), Some(RepairError::Write(WriterError::Full)));
+/// If the disk at `out` is full, adds that to the error, along with the new store's size.
+pub(super) fn explain_disk_full(error: anyhow::Error, out: &Path, bytes: u64) -> anyhow::Error {
+    let is_store_full = matches!(error.downcast_ref(), Some(RepairError::Write(WriterError::Full)))
+        || matches!(error.downcast_ref(), Some(WriterError::Full));
     if !is_store_full && !disk::is_disk_full_error(&error, out) {
         return error;
     }
-    let bytes = config.db.join(DATA_FILE).metadata().map_or(0, |file| file.len());
     let mebibytes = bytes.div_ceil(1 << 20);
-    error.context(format!(
-        "{} (a repair needs about {mebibytes} MiB, like the store)",
-        disk::full_message(out)
-    ))
+    error
+        .context(format!("{} (the new store needs about {mebibytes} MiB)", disk::full_message(out)))
+}
+
+pub(super) fn data_file_bytes(config: &Config) -> u64 {
+    config.db.join(DATA_FILE).metadata().map_or(0, |file| file.len())
 }
 
 /// Makes `path` absolute, and resolves symlinks in the part of it that exists.
-fn resolve_symlinks(path: &Path) -> anyhow::Result<PathBuf> {
+pub(super) fn resolve_symlinks(path: &Path) -> anyhow::Result<PathBuf> {
     let path = absolute(path)?;
     let resolved =
         |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
@@ -104,22 +137,31 @@ fn build_store(
     config: &Config,
 ) -> anyhow::Result<(Option<RepairReport>, Vec<anyhow::Error>)> {
     let staging = destination.staging_dir();
-    let report = match source {
-        Some(source) => Some(at_named_path(staging, || recover_events(source, staging, config))?),
-        None => {
-            at_named_path(staging, || data_dir::open(staging, store_options(config)))?;
-            None
-        }
-    };
-    let same_through = report.as_ref().map_or(Seq::ZERO, |report| report.same_through);
+    let report = at_named_path(staging, || build_events(source, staging, config))?;
     destination.finish(|out| {
-        let failures = FilesCopy::for_repair(&config.db, same_through)?.finish(out)?;
+        let failures = state_files(report.as_ref(), config)?.finish(out)?;
         data_dir::remember_access_in_copy(config, out)?;
         Ok((report, failures))
     })
 }
 
-fn recover_events(
+/// Writes the data file, which is empty if there is no `source`.
+fn build_events(
+    source: Option<&RepairSource>,
+    dir: &Path,
+    config: &Config,
+) -> anyhow::Result<Option<RepairReport>> {
+    match source {
+        Some(source) => recover_events(source, dir, config).map(Some),
+        None => data_dir::open(dir, store_options(config)).map(|_| None),
+    }
+}
+
+fn state_files(report: Option<&RepairReport>, config: &Config) -> anyhow::Result<FilesCopy> {
+    FilesCopy::for_repair(&config.db, report.map_or(Seq::ZERO, |report| report.same_through))
+}
+
+pub(super) fn recover_events(
     source: &RepairSource,
     dir: &Path,
     config: &Config,
@@ -136,7 +178,11 @@ fn recover_events(
 }
 
 /// Prints the recovered and lost counts. Returns true if nothing was lost or resurrected.
-fn summarize(report: &RepairReport) -> bool {
+fn summarize(report: Option<&RepairReport>) -> bool {
+    let Some(report) = report else {
+        terminal::say(format_args!("{DATA_FILE} is missing or empty, so all events are lost"));
+        return false;
+    };
     let counts = [
         ("events", report.events),
         ("archived events", report.archived),
@@ -162,10 +208,7 @@ fn summarize(report: &RepairReport) -> bool {
         ));
     }
     if report.events.lost != Some(0) {
-        terminal::say(
-            "a backup can fill the gap: `zeolite-relay export --db BACKUP | zeolite-relay import \
-             --protected --policy --db NEW`",
-        );
+        terminal::say("a backup can fill the gap: `zeolite-relay restore BACKUP`");
     }
     report.maybe_removed == 0 && counts.iter().all(|(_, count)| count.lost == Some(0))
 }

@@ -42,6 +42,7 @@ mod released_stores;
 mod reload;
 mod reload_rollback;
 mod repair;
+mod restore;
 mod retention;
 mod round_trip;
 mod search;

@@ -38,7 +38,7 @@ fn import(dir: &TestDir, events: &[Value], flags: &str) -> CommandOutput {
     dir.ok(&format!("import --no-verify events.ndjson {flags}"))
 }
 
-fn corrupt(dir: &TestDir, db: &str, page: impl Fn(&DataFile) -> usize) {
+pub(crate) fn corrupt(dir: &TestDir, db: &str, page: impl Fn(&DataFile) -> usize) {
     let mut file = DataFile::of(dir, db);
     let page = page(&file);
     file.page(page).fill(0);
@@ -113,7 +113,7 @@ fn documented_repair_procedure_keeps_members_bans_roles_and_key() {
 
     let said = run_manual_section(&dir, "Repair a damaged store", &mut relay);
     assert!(said.contains(" events lost") && !said.contains(" 0 events lost"), "{said}");
-    run_manual_section(&dir, "Add lost events from a backup", &mut relay);
+    run_manual_section(&dir, "Restore", &mut relay);
     let relay = relay.unwrap();
     assert_eq!(relay.document()["self"], key);
     assert!(admin("listbannedpubkeys").contains(PUBKEY));
@@ -253,7 +253,7 @@ fn repair_without_data_file_keeps_moderation_state() {
     let dir = test_dir();
     fs::create_dir(dir.path("store")).unwrap();
     dir.write("store/moderation.json", "{}");
-    assert!(dir.run("serve --listen 127.0.0.1:0 --db store").stderr.contains("repair OUT"));
+    assert!(dir.run("serve --listen 127.0.0.1:0 --db store").stderr.contains("repair --in-place"));
     let repaired = dir.run("repair new --db store");
     assert!(repaired.code == 3 && repaired.stderr.contains("all events are lost"), "{repaired:?}");
     assert!(dir.path("new/moderation.json").exists());

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use zeolite_policy::Moderation;
 use zeolite_proto::{Filter, Kind, Seq, Viewer};
 use zeolite_session::LoginTerms;
-use zeolite_store::{Store, count};
+use zeolite_store::{RepairSource, Store, count};
 
 use super::{read_json, relay_key, write_json};
 use crate::config::Config;
@@ -106,13 +106,24 @@ impl Restrictions {
     /// members-only.
     fn read(store: &Store) -> anyhow::Result<Option<Self>> {
         let note = store.access_note().context("read who may use the store")?;
+        Ok(Self::from_copies(note, store.dir()))
+    }
+
+    fn from_copies(note: Option<Vec<u8>>, dir: &Path) -> Option<Self> {
         let note = note.map(|note| serde_json::from_slice(&note).map_err(io::Error::from));
-        let file = read_json(store.dir(), FILE).transpose();
+        let file = read_json(dir, FILE).transpose();
         if note.is_none() && file.is_none() {
-            return Ok(None);
+            return None;
         }
         let readable = note.into_iter().chain(file).filter_map(Result::ok);
-        Ok(Some(readable.reduce(Self::union).unwrap_or(Self::MEMBERS_ONLY)))
+        Some(readable.reduce(Self::union).unwrap_or(Self::MEMBERS_ONLY))
+    }
+
+    /// Records that a store was last opened with the private kinds `former`.
+    fn with_former_kinds(saved: Option<Self>, former: &[Kind]) -> Self {
+        let mut saved = saved.unwrap_or(Self { has_only_kinds: true, ..Self::default() });
+        saved.served_kinds.get_or_insert_with(|| kind_numbers(former));
+        saved
     }
 
     /// Saves both copies. Only logs errors: a store on a full disk must open to allow deletions.
@@ -354,10 +365,32 @@ pub(super) fn remember_former_kinds(store: &Store, former: &[Kind]) -> anyhow::R
     if former == store.options().private_kinds || store.last_seq() == Seq::ZERO {
         return Ok(());
     }
-    let unknown = Restrictions { has_only_kinds: true, ..Restrictions::default() };
-    let mut saved = Restrictions::read(store)?.unwrap_or(unknown);
-    saved.served_kinds.get_or_insert_with(|| kind_numbers(former));
-    saved.write(store);
+    Restrictions::with_former_kinds(Restrictions::read(store)?, former).write(store);
+    Ok(())
+}
+
+/// Gives a `restored` store the restrictions of this configuration, and of the stores that it was
+/// made from. Each of those is the directory with its `access.json`, and its data file.
+pub(super) fn merge(
+    config: &Config,
+    restored: &Store,
+    sources: [(&Path, Option<&RepairSource>); 2],
+) -> anyhow::Result<()> {
+    let saved = sources.into_iter().filter_map(|(dir, source)| {
+        let saved = Restrictions::from_copies(source.and_then(RepairSource::access_note), dir);
+        let used = source.filter(|source| source.last_seq() != Some(Seq::ZERO));
+        match used.and_then(RepairSource::private_kinds) {
+            Some(former) if former != restored.options().private_kinds => {
+                Some(Restrictions::with_former_kinds(saved, &former))
+            }
+            _ => saved,
+        }
+    });
+    let configured = Some(Restrictions::of(config)).filter(|it| !it.is_empty());
+    if let Some(merged) = saved.chain(configured).reduce(Restrictions::union) {
+        merged.write_to_store(restored)?;
+        merged.write_file(restored.dir())?;
+    }
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Root may write the copy as itself, but always reads the originals as the store's owner.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
@@ -14,25 +14,53 @@ use zeolite_mirror::RecordsCopy;
 use zeolite_proto::Seq;
 use zeolite_store::{DATA_FILE, create_private_dir};
 
-use super::{STATE_FILES, access, backup_status, crash_marker, is_unfinished_copy, relay_key};
+use super::{
+    EVICTION_FILE, STATE_FILES, access, backup_copies, backup_status, crash_marker, invitations,
+    is_unfinished_copy, non_member_file, policy, relay_key, retention_floor,
+};
 use crate::system::identity::{as_owner, at_named_path};
 
 /// The directory of `zeolite-db` consumer cursors.
-const CONSUMERS_DIR: &str = "consumers";
+pub(super) const CONSUMERS_DIR: &str = "consumers";
 
-/// Directory entries that the generic file copy skips.
-const SKIPPED_ENTRIES: [&str; 12] = [
+/// The directory of the mirrors' sync state.
+pub(super) const MIRRORS_DIR: &str = "mirrors";
+
+/// The collector's list of the events that it may upload.
+pub(super) const PUBLIC_IDS_FILE: &str = "public-ids.txt";
+
+/// The state that belongs to one store, and moves with it when a new store takes its place.
+pub(super) const OWN_FILES: [&str; 11] = [
+    policy::FILE,
+    invitations::FILE,
+    backup_copies::DIR,
+    access::FILE,
+    relay_key::FILE,
+    retention_floor::FILE,
+    EVICTION_FILE,
+    non_member_file::FILE,
+    PUBLIC_IDS_FILE,
+    "cluster-tombstones.jsonl",
+    "cluster-removals.jsonl",
+];
+
+/// The entries that describe one data file, and are wrong for any other.
+const DATA_FILE_ENTRIES: [&str; 7] = [
     // Copied separately, so that they stay consistent with each other.
     DATA_FILE,
-    "mirrors",
+    MIRRORS_DIR,
     CONSUMERS_DIR,
     // Only meaningful to the running processes.
     "lock.mdb",
-    "zeolite.lock",
     crash_marker::FILE,
     // A restored copy rebuilds its search index, and catches up with its cluster.
     "search",
     "cluster.json",
+];
+
+/// The other entries that the generic file copy skips.
+const SKIPPED_ENTRIES: [&str; 5] = [
+    "zeolite.lock",
     // Client IP addresses must not be retained in backups.
     "addresses.json",
     // These describe one particular copy, and this machine's backup schedule.
@@ -85,26 +113,35 @@ impl FilesCopy {
     /// Call this after the events are copied. Returns an error for each non-essential file that
     /// could not be copied.
     pub fn finish(self, to: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
-        at_named_path(to, || self.write(to))
+        at_named_path(to, || self.write(to, |name| !is_skipped(name)))
     }
 
-    fn write(self, to: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
+    /// Like [`Self::finish`], for a store that will take the original's place in its directory, so
+    /// that the operator's own files need no copy.
+    #[doc(hidden)]
+    pub fn finish_own(self, to: &Path) -> anyhow::Result<()> {
+        let failures = self.write(to, |name| OWN_FILES.iter().any(|own| name == *own))?;
+        failures.into_iter().next().map_or(Ok(()), Err)
+    }
+
+    /// The entries that must leave a data directory when a rebuilt store takes its place.
+    #[doc(hidden)]
+    pub fn entries_of_store() -> Vec<&'static str> {
+        [&DATA_FILE_ENTRIES[..], &OWN_FILES].concat()
+    }
+
+    pub(super) fn write_cursors(&self, to: &Path) -> anyhow::Result<()> {
+        write_cursors(&self.cursors, &to.join(CONSUMERS_DIR))
+            .context("cannot copy the consumers' cursors")
+    }
+
+    fn write(self, to: &Path, is_wanted: fn(&OsStr) -> bool) -> anyhow::Result<Vec<anyhow::Error>> {
+        self.write_cursors(to)?;
         if let Some(records) = self.records {
             records.write_with(to, open_original).context("cannot copy the mirrors' sync state")?;
         }
-        write_cursors(&self.cursors, &to.join(CONSUMERS_DIR))
-            .context("cannot copy the consumers' cursors")?;
         let mut failures = Vec::new();
-        for name in list_original(&self.from)? {
-            // Skip the temporary files of `replace_file`.
-            let unfinished = name.to_str().and_then(|name| name.strip_suffix(".new"));
-            let is_own = |name: &str| is_essential(name) || SKIPPED_ENTRIES.contains(&name);
-            if SKIPPED_ENTRIES.iter().any(|left_out| name == *left_out)
-                || SKIPPED_PREFIXES.iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
-                || unfinished.is_some_and(is_own)
-            {
-                continue;
-            }
+        for name in list_original(&self.from)?.into_iter().filter(|name| is_wanted(name)) {
             let from = self.from.join(&name);
             let copied = copy_entry(&from, &to.join(&name));
             match copied.with_context(|| format!("cannot copy {}", from.display())) {
@@ -115,6 +152,18 @@ impl FilesCopy {
         File::open(to)?.sync_all()?;
         Ok(failures)
     }
+}
+
+/// Whether the generic file copy leaves out this entry of a data directory.
+pub(super) fn is_skipped(name: &OsStr) -> bool {
+    let name = name.to_string_lossy();
+    let is_listed =
+        |name: &str| DATA_FILE_ENTRIES.contains(&name) || SKIPPED_ENTRIES.contains(&name);
+    // These are the temporary files of `replace_file`.
+    let unfinished = name.strip_suffix(".new");
+    is_listed(&name)
+        || SKIPPED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || unfinished.is_some_and(|name| is_essential(name) || is_listed(name))
 }
 
 /// Whether the file holds the relay's identity or access state, so that a copy must include it.
@@ -198,7 +247,11 @@ fn list_original(dir: &Path) -> io::Result<Vec<OsString>> {
 }
 
 /// Writes and fsyncs a file that only its owner can access, preserving the executable bit.
-fn write_private(content: &mut impl Read, to: &Path, original_mode: u32) -> io::Result<()> {
+pub(super) fn write_private(
+    content: &mut impl Read,
+    to: &Path,
+    original_mode: u32,
+) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600 | original_mode & 0o100);
     let mut file = options.open(to)?;

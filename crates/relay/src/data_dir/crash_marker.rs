@@ -80,7 +80,7 @@ impl CrashMarker {
              again",
             marker.display()
         );
-        let found = catch_unwind(|| find_corruption(&self.dir));
+        let found = catch_unwind(|| check_store(&self.dir, &mut |_| {})?.first_problem());
         let found = found.unwrap_or_else(|_| Ok(Some("the integrity check panicked".to_owned())));
         let corruption = match found {
             Ok(corruption) => corruption,
@@ -102,12 +102,4 @@ impl Drop for CrashMarker {
             self.set();
         }
     }
-}
-
-fn find_corruption(dir: &Path) -> Result<Option<String>, OpenError> {
-    let check = check_store(dir, &mut |_| {})?;
-    let Some(report) = check.entries.transpose()? else {
-        return Ok(check.damaged_pages.first().map(ToString::to_string));
-    };
-    Ok(report.problems.first().map(ToString::to_string))
 }

@@ -104,3 +104,26 @@ impl LedgerGuard<'_> {
         Ok(has_removed)
     }
 }
+
+/// The invitations, joins and leaves that are saved in a data directory.
+pub(super) struct SavedLedger {
+    ledger: Ledger,
+    changes: Vec<Change>,
+}
+
+impl SavedLedger {
+    pub(super) fn read(dir: &Path) -> anyhow::Result<Self> {
+        let (ledger, changes) = files::read_changes(dir)?;
+        Ok(Self { ledger, changes })
+    }
+
+    pub(super) fn has_changes_unknown_to(&self, other: &Self) -> bool {
+        self.changes.iter().any(|change| other.ledger.is_new(change))
+    }
+
+    /// Adds these changes to the files in `dir`.
+    pub(super) fn add_to(&self, dir: &Path) -> anyhow::Result<()> {
+        Invitations::open(dir, Guests::default())?.lock().commit(&self.changes)?;
+        Ok(())
+    }
+}

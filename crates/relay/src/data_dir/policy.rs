@@ -1,6 +1,7 @@
 //! The active policy, and the persistence of moderation decisions and invitations.
 
 mod file;
+mod merge;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use zeolite_policy::{Follows, Moderation, Policy, Rules};
 use zeolite_proto::{Seq, Timestamp};
 
 use self::file::ModerationFile;
+pub(super) use self::merge::SavedModeration;
 use crate::data_dir::invitations::ledger::Change;
 use crate::data_dir::invitations::{Invitations, LedgerGuard};
 use crate::data_dir::retention_floor::{self, request_mirror_refetch};

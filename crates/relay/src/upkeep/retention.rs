@@ -53,6 +53,8 @@ use self::eviction::Evictor;
 pub(crate) use self::flood_check::FloodCheck;
 pub(crate) use self::initial_syncs::InitialSyncs;
 use self::journal::EvictionState;
+#[doc(hidden)]
+pub use self::journal::settle_arrivals;
 pub(crate) use self::journal::{ImportGuard, Journal};
 pub(crate) use self::priority_keys::CollectedAuthors;
 use self::priority_keys::PriorityKeys;

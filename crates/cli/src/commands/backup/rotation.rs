@@ -11,15 +11,15 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use indicatif::HumanBytes;
 use zeolite_relay::config::Config;
+use zeolite_relay::data_dir::REPAIR_ADVICE;
 use zeolite_relay::data_dir::backup_status::BackupRun;
-use zeolite_relay::data_dir::{REPAIR_ADVICE, advise};
 use zeolite_relay::system::identity::at_named_path;
-use zeolite_store::{CheckStep, DATA_FILE, check_store};
+use zeolite_store::{DATA_FILE, check_store};
 
 use super::catalog::{self, Copy, Label};
 use super::space::{Disk, copies_to_remove};
 use super::{Copied, copy_snapshot, open_source, write_copy};
-use crate::commands::{Exit, disk, output_dir, terminal};
+use crate::commands::{Exit, check, disk, output_dir, terminal};
 
 pub(super) fn run(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<Exit> {
     let lock = at_named_path(dir, || lock_dir(dir));
@@ -59,7 +59,7 @@ fn rotate(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<(Copied, E
         dir.display()
     );
     let last_serial = catalog::list(dir)?.iter().filter_map(Copy::serial).max().unwrap_or(0);
-    let label = Label::new(&open_source(config)?, Some(last_serial.saturating_add(1)));
+    let label = Label::new(&open_source(config)?, &config.db, Some(last_serial.saturating_add(1)));
     let store = label.store.as_deref();
     let store = store.with_context(|| format!("{}: {REPAIR_ADVICE}", config.db.display()))?;
     // Machines that share a network file system may not see each other's lock.
@@ -187,15 +187,8 @@ fn sizes_of(copies: &[PathBuf]) -> Vec<u64> {
 
 /// Runs the same checks as `check`.
 fn verify(dir: &Path) -> anyhow::Result<()> {
-    let bar = terminal::progress_bar(Some(0), "verifying {wide_bar} {pos}/{len} (left: {eta})");
-    let check = check_store(dir, &mut |step| {
-        if let CheckStep::Progress(progress) = step {
-            bar.set_length(progress.total);
-            bar.set_position(progress.done);
-        }
-    });
-    bar.finish_and_clear();
-    let report = check.map_err(advise)?.entries.transpose()?;
-    ensure!(report.is_some_and(|report| report.is_clean()), "it is corrupt");
-    Ok(())
+    match check::first_problem(|watch| check_store(dir, watch))? {
+        Some(problem) => bail!("it is corrupt: {problem}"),
+        None => Ok(()),
+    }
 }

@@ -202,6 +202,21 @@ impl StateAtOpen {
     }
 }
 
+/// Returns the changes in both files, without duplicates. Fails if a relay would not start with them.
+pub(super) fn read_changes(dir: &Path) -> anyhow::Result<(Ledger, Vec<Change>)> {
+    LedgerFiles::open(dir)?.0.check()?;
+    let (mut ledger, mut changes) = (Ledger::default(), Vec::new());
+    for path in [dir.join(FILE), dir.join(backup_copies::DIR).join(FILE)] {
+        let _open_has_accepted_it = parse(&read(&path)?, |change| {
+            if ledger.is_new(&change) {
+                ledger.apply(&change);
+                changes.push(change);
+            }
+        });
+    }
+    Ok((ledger, changes))
+}
+
 /// Visits the changes of a file. The error is the number of a line that cannot be read.
 fn parse(bytes: &[u8], mut visit: impl FnMut(Change)) -> Result<FileTail, usize> {
     let mut ending = FileTail::Nothing;

@@ -77,6 +77,26 @@ impl ModerationFile {
         Ok((Self { dir: dir.into(), removed: removed.unwrap_or_default(), found }, moderation))
     }
 
+    /// Writes both files for a new data directory.
+    pub(super) fn create(
+        dir: &Path,
+        moderation: &Moderation,
+        removed: &BTreeSet<PubKey>,
+    ) -> io::Result<()> {
+        let removed = removed.iter().copied().map(AsString).collect();
+        replace_file(dir, FILE, &moderation.to_json())?;
+        Self { dir: dir.into(), removed, found: None }.try_write_backup(moderation)
+    }
+
+    /// The keys that were on the allowlist before the loaded `moderation`. `None` if neither file
+    /// exists.
+    pub(super) fn into_removed_keys(mut self, moderation: &Moderation) -> Option<BTreeSet<PubKey>> {
+        if let StateAtOpen::Both { spare } = self.found.take()? {
+            self.record_removed_keys(&spare, moderation);
+        }
+        Some(self.removed.into_iter().map(|key| key.0).collect())
+    }
+
     /// Fails if the loaded `moderation` restores access to a key that the backup copy excludes.
     pub(super) fn check(&self, moderation: &Moderation) -> anyhow::Result<()> {
         let Some(StateAtOpen::Both { spare }) = &self.found else { return Ok(()) };
@@ -142,17 +162,15 @@ impl ModerationFile {
     }
 
     fn write_backup(&self, moderation: &Moderation) {
-        let written = backup_copies::create_dir(&self.dir).and_then(|dir| {
-            let moderation = serde_json::from_str(&moderation.to_json())?;
-            write_json(
-                &dir,
-                FILE,
-                &BackupFile { moderation, removed_pubkeys: self.removed.clone() },
-            )
-        });
-        if let Err(error) = written {
+        if let Err(error) = self.try_write_backup(moderation) {
             backup_copies::log_failure(FILE, &error);
         }
+    }
+
+    fn try_write_backup(&self, moderation: &Moderation) -> io::Result<()> {
+        let dir = backup_copies::create_dir(&self.dir)?;
+        let moderation = serde_json::from_str(&moderation.to_json())?;
+        write_json(&dir, FILE, &BackupFile { moderation, removed_pubkeys: self.removed.clone() })
     }
 }
 

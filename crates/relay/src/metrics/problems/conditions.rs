@@ -45,8 +45,7 @@ conditions! {
         "Check the disk and the kernel log. If a page is corrupt, stop the relay and run `repair`.";
     /// Corrupt records are being left out of query results.
     CorruptRecords: Error = "corrupt_records",
-        "Run `check`, then `repair` the store as `docs/backup.md` describes. Swapping in a backup \
-         instead loses newer events, and lets back in anyone banned or removed since then.";
+        "Run `check`. Then stop the relay, and `restore` a backup or run `repair --in-place`.";
     /// Events are evicted because the disk is full before the size limit is reached.
     DiskPressure: Error = "disk_pressure",
         "Remove other files from the disk, or enlarge it. Evicting or deleting events does not \

@@ -15,10 +15,8 @@ use zeolite_store::Store;
 use super::arrivals::{ArrivalSource, Arrivals};
 use super::flood::Floods;
 use super::history_span::HistorySpan;
-use crate::data_dir::{read_json, write_json};
+use crate::data_dir::{EVICTION_FILE as FILE, read_json, write_json};
 use crate::system::clock;
-
-const FILE: &str = "eviction.json";
 
 /// The minimum interval between writes, each of which takes two fsyncs.
 const SAVE_PERIOD: Duration = Duration::from_secs(10);
@@ -50,6 +48,14 @@ impl EvictionState {
             if record.is_in_use { ArrivalSource::Network } else { ArrivalSource::Operator };
         record.arrivals.record(last, now, source);
         record
+    }
+}
+
+/// Closes the journal of a store that a relay may have crashed on, or whose log has been shortened.
+/// The events that are added next then count as imported, rather than as a flood.
+pub fn settle_arrivals(store: &Store) {
+    if Journal::exists(store) {
+        Journal::open(store).close();
     }
 }
 

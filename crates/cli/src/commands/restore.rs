@@ -1,0 +1,217 @@
+//! `restore`: replaces the store with one that has the backup's contents as well as its own.
+//!
+//! If the backup was made from this store, the store is the base: it is rebuilt as by `repair`, and
+//! the backup's events are added. Its events keep their `Seq`, so consumers and eviction still know
+//! when each one arrived. Otherwise a copy of the backup is the base, and the store is added to it.
+
+mod events;
+mod source;
+mod summary;
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+use zeolite_proto::Seq;
+use zeolite_relay::config::Config;
+use zeolite_relay::data_dir::restore::{Relation, StateFiles};
+use zeolite_relay::data_dir::{self, FilesCopy, store_options};
+use zeolite_relay::upkeep::retention::settle_arrivals;
+use zeolite_relay::upkeep::retention::size_limit::format_size;
+use zeolite_store::{DATA_FILE, Durability, Options, RepairSource, Store, Swap, Writer};
+
+use self::source::Backup;
+use self::summary::{Base, Summary};
+use super::backup::catalog::{self, Label};
+use super::{Exit, disk, eviction_notice, in_place, in_use, repair, terminal};
+use crate::args::RestoreArgs;
+
+const UNCHANGED: &str = "the restore failed, and nothing was changed";
+
+const UNREADABLE_WARNING: &str = "the store was corrupt, and some events that arrived after the \
+    backup may be lost. Events that their authors deleted since may be back";
+
+pub(crate) fn run(args: &RestoreArgs, config: &Config) -> anyhow::Result<Exit> {
+    // Report a running relay before the long verification.
+    if has_data_file(&config.db) {
+        RepairSource::open(&config.db)
+            .map_err(|error| in_use(repair::explain_error(error), in_place::IN_USE_ADVICE))?;
+        in_place::ensure_no_foreign_tables(config)?;
+    }
+    let backup = Backup::open(&args.backup, config)?;
+    let swap = in_place::begin(config)?;
+    let summary = build(&backup, &swap, config)
+        .and_then(|summary| in_place::verify(&swap).map(|()| summary))
+        .map_err(|error| {
+            let bytes = backup.data_file.metadata().map_or(0, |file| file.len());
+            repair::explain_disk_full(error, &config.db, bytes.max(repair::data_file_bytes(config)))
+                .context(UNCHANGED)
+        })?;
+    let (from, db) = (backup.path.display(), config.db.display());
+    summary.print();
+    if args.dry_run {
+        terminal::say(format_args!("This was a dry run, so {db} has not changed."));
+    } else {
+        in_place::commit(swap, "restore", &FilesCopy::entries_of_store(), config)?;
+        terminal::say(format_args!("Restored {from} into {db}."));
+    }
+    Ok(if summary.warnings.is_empty() { Exit::Done } else { Exit::Findings })
+}
+
+fn has_data_file(db: &Path) -> bool {
+    db.join(DATA_FILE).metadata().is_ok_and(|file| file.len() > 0)
+}
+
+/// Builds the restored store in the staging directory.
+fn build(backup: &Backup, swap: &Swap, config: &Config) -> anyhow::Result<Summary> {
+    let staging = &swap.staging_dir();
+    let current = has_data_file(&config.db).then(|| swap.old_store());
+    let current = current.transpose().map_err(repair::explain_error)?;
+    let current = current.as_ref();
+    let files = StateFiles::stage(&backup.path, &config.db, staging)?;
+    let relation = relation(backup, current, &files, &config.db);
+    let policy = files.merge(relation)?;
+    if relation != Relation::Same {
+        backup.label.clone().unwrap_or_default().write(staging)?;
+    }
+
+    let base = current.filter(|current| relation == Relation::Same && current.id().is_some());
+    check_space(backup, base, staging)?;
+    let kept = base.map(|base| repair::recover_events(base, staging, config)).transpose()?;
+    match &kept {
+        Some(kept) => files.keep_current_positions(kept.same_through)?,
+        None => events::copy_data_file(backup, staging).context("cannot copy the backup")?,
+    }
+
+    // Nothing uses the store before it is complete and flushed, so commits need no fsync.
+    let options = Options { durability: Durability::Fast, ..store_options(config) };
+    let (store, admitter, committer) = data_dir::open(staging, options)?;
+    let mut writer = Writer::new(admitter, committer);
+    settle_arrivals(&store);
+    let banned = events::remove_banned(&store, &mut writer, &policy.moderation)?;
+    let mut merge = |source| events::merge(source, &store, &mut writer, &policy.moderation);
+    let base = match kept {
+        Some(kept) => Base::Store { kept, from_backup: merge(&backup.store)? },
+        None => Base::Backup { from_store: current.map(merge).transpose()? },
+    };
+    events::finish(writer)?;
+    if banned > 0 || current.is_some_and(|current| current.last_seq() != Some(Seq::ZERO)) {
+        files.discard_sync_state()?;
+    }
+
+    let mut warnings = Vec::new();
+    warnings.extend(has_lost_events(&base, backup).then(|| UNREADABLE_WARNING.to_owned()));
+    let refusal = files.restrict(config, &store, &backup.store, current)?;
+    warnings.extend(refusal.map(|why| format!("the relay will not start yet: {why}")));
+    warnings.extend(eviction_notice::over_limit(config, &store)?);
+    warnings.extend(low_space_warning(&store));
+    let mut notes = summary::describe_members(&policy.moderation, files.moderation_in_backup());
+    notes.extend(describe_relation(relation, current, &files, config));
+    Ok(Summary {
+        backup_events: backup.store.events().unwrap_or_default(),
+        base,
+        banned,
+        restored_events: store.stats()?.events,
+        notes,
+        warnings,
+    })
+}
+
+fn relation(
+    backup: &Backup,
+    current: Option<&RepairSource>,
+    files: &StateFiles,
+    db: &Path,
+) -> Relation {
+    let is_related = match current.and_then(RepairSource::id) {
+        Some(id) => backup.store.id() == Some(id),
+        // The data file is gone or unreadable, so only the other files can tell.
+        None => {
+            let had_store = current.is_some() || data_dir::sign_of_lost_events(db).is_some();
+            had_store && !files.have_different_keys()
+        }
+    };
+    if !is_related {
+        return Relation::Other;
+    }
+    let last_seq = current.and_then(RepairSource::last_seq);
+    let has_later_events = last_seq.is_some_and(|seq| backup.store.last_seq() > Some(seq));
+    let is_from_elsewhere = |label: &Label| !label.is_ancestor_of(catalog::read_label(db).as_ref());
+    if has_later_events
+        || files.is_backup_ahead()
+        || backup.label.as_ref().is_some_and(is_from_elsewhere)
+    {
+        Relation::Behind
+    } else {
+        Relation::Same
+    }
+}
+
+/// Fails early if even the smallest possible result will not fit.
+fn check_space(backup: &Backup, base: Option<&RepairSource>, staging: &Path) -> anyhow::Result<()> {
+    let needed = match base {
+        Some(base) => base.log_bytes().max(backup.store.log_bytes()).unwrap_or_default(),
+        None => backup.data_file.metadata()?.len(),
+    };
+    // Some network file systems always report 0. If it really is 0, the first write fails.
+    let free = disk::free_bytes(staging).unwrap_or_default();
+    ensure!(
+        free == 0 || free >= needed,
+        "the disk is too full: the restored store needs at least {} next to the old one, and {} \
+         are free; free up disk space and run the command again",
+        format_size(needed),
+        format_size(free)
+    );
+    Ok(())
+}
+
+/// Whether the current store had unreadable events that the backup may lack.
+fn has_lost_events(base: &Base, backup: &Backup) -> bool {
+    match base {
+        Base::Store { kept, .. } => {
+            let has_lost_newer = kept.events.lost != Some(0)
+                && (kept.events.lost.is_none()
+                    || Some(kept.lost_through) > backup.store.last_seq());
+            has_lost_newer || kept.tombstones.lost != Some(0)
+        }
+        Base::Backup { from_store } => from_store.is_some_and(|merged| !merged.is_complete),
+    }
+}
+
+fn low_space_warning(store: &Store) -> Option<String> {
+    (store.room_bytes() < store.reserve_bytes()).then(|| {
+        "the disk is nearly full, so the relay would evict or reject events. Free up disk space \
+         before you start it, for example by removing the old store"
+            .to_owned()
+    })
+}
+
+fn describe_relation(
+    relation: Relation,
+    current: Option<&RepairSource>,
+    files: &StateFiles,
+    config: &Config,
+) -> Vec<String> {
+    let mut notes = Vec::new();
+    if current.is_some() {
+        notes.push(match relation {
+            Relation::Same => "The backup is of this store, so the store's members and bans apply.",
+            Relation::Behind => {
+                "The backup has changes that this store never had, so the members and bans of both \
+                 apply."
+            }
+            _ => "The backup is of another store, so the members and bans of both apply.",
+        });
+    } else if data_dir::sign_of_lost_events(&config.db).is_some() {
+        notes.push("The store's data file was gone, so any events since the backup are lost.");
+    }
+    if relation != Relation::Same && files.have_different_keys() {
+        notes.push("The relay will sign with the backup's key.");
+    }
+    if !config.cluster.nodes.is_empty() {
+        notes.push(
+            "The other cluster nodes will remove again what was removed with `delete`. To keep \
+             such events, `import` them on a running node.",
+        );
+    }
+    notes.into_iter().map(str::to_owned).collect()
+}

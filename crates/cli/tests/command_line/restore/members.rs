@@ -1,0 +1,206 @@
+//! Who is a member, who is banned and who may read after a restore.
+
+use std::fs;
+
+use zeolite_testkit::{Factory, RelayProcess, TestDir, ids_of, now};
+
+use super::{ADDED, BACK, BANNED, import, notes, stored};
+use crate::support::test_dir;
+
+const CONFIG: &str = "policy.authors_only = true\ninvites.enabled = true";
+const PEOPLE: usize = 8;
+
+fn key(person: usize) -> String {
+    Factory::new(1).pubkey(person)
+}
+
+/// A relay on which only members may write.
+struct Club<'a> {
+    dir: &'a TestDir,
+    db: &'a str,
+    relay: RelayProcess,
+}
+
+impl<'a> Club<'a> {
+    fn start(dir: &'a TestDir, db: &'a str) -> Self {
+        dir.write("club.toml", CONFIG);
+        Self { dir, db, relay: dir.serve(&format!("{db} --config club.toml")) }
+    }
+
+    fn admin(&self, method: &str, person: usize) -> &Self {
+        self.dir.ok(&format!("admin --db {} {method} {}", self.db, key(person)));
+        self
+    }
+
+    fn invite(&self, person: usize) -> &Self {
+        let code = self.dir.ok(&format!("admin --db {} createclaim", self.db)).stdout;
+        let mut factory = Factory::new(1);
+        let request = factory.draft(person).kind(28_934).at(now()).tag(&["claim", code.trim()]);
+        assert!(self.relay.client().try_publish(&request.build()).unwrap().0);
+        self
+    }
+
+    fn back_up(&self, name: &str) -> &Self {
+        self.dir.ok(&format!("backup {name} --db {}", self.db));
+        self
+    }
+
+    fn members(&self) -> Vec<usize> {
+        let mut client = self.relay.client();
+        let may_write = |person: &usize| {
+            client.try_publish(&Factory::new(1).note(*person, now(), "may I?")).unwrap().0
+        };
+        (0..PEOPLE).filter(may_write).collect()
+    }
+
+    fn banned(&self) -> Vec<usize> {
+        let list = self.dir.ok(&format!("admin --db {} listbannedpubkeys", self.db)).stdout;
+        (0..PEOPLE).filter(|person| list.contains(&key(*person))).collect()
+    }
+
+    fn relay_key(&self) -> String {
+        self.relay.document()["self"].as_str().unwrap().to_owned()
+    }
+}
+
+/// Backs up a club with members 0 to 2, and a ban of 3. Returns its relay key.
+fn back_up_club(dir: &TestDir) -> String {
+    let club = Club::start(dir, "db");
+    club.admin("allowpubkey", 0).admin("allowpubkey", 1).invite(2).admin("banpubkey", 3);
+    club.back_up("backup").relay_key()
+}
+
+#[test]
+fn fresh_store_adds_its_members_and_bans_to_the_backups() {
+    let dir = test_dir();
+    let relay_key = back_up_club(&dir);
+    let fresh = Club::start(&dir, "fresh");
+    fresh.admin("allowpubkey", 4).invite(5).admin("banpubkey", 1).admin("allowpubkey", 3);
+    let early = Factory::new(1).note(4, now(), "in the first hour");
+    fresh.relay.client().publish(&early);
+    drop(fresh);
+
+    for run in 0..2 {
+        let restored = dir.ok("restore backup --db fresh --config club.toml");
+        assert!(run > 0 || restored.count(ADDED) > 0);
+        assert!(stored(&dir, "fresh").is_superset(&ids_of([&early])));
+        let club = Club::start(&dir, "fresh");
+        assert_eq!((club.members(), club.banned()), (vec![0, 2, 4, 5], vec![1, 3]));
+        assert_eq!(club.relay_key(), relay_key);
+    }
+}
+
+#[test]
+fn same_store_keeps_todays_members_and_bans_even_without_its_data_file() {
+    for is_lost in [false, true] {
+        let dir = test_dir();
+        back_up_club(&dir);
+        let club = Club::start(&dir, "db");
+        club.admin("unallowpubkey", 1).admin("banpubkey", 2).admin("allowpubkey", 3).invite(4);
+        drop(club);
+        if is_lost {
+            fs::remove_file(dir.path("db/data.mdb")).unwrap();
+        }
+        dir.ok("restore backup --db db");
+        let club = Club::start(&dir, "db");
+        assert_eq!((club.members(), club.banned()), (vec![0, 3, 4], vec![2]), "{is_lost}");
+    }
+}
+
+#[test]
+fn store_that_kept_only_its_data_file_regains_the_members() {
+    let dir = test_dir();
+    let relay_key = back_up_club(&dir);
+    fs::create_dir(dir.path("bare")).unwrap();
+    fs::copy(dir.path("db/data.mdb"), dir.path("bare/data.mdb")).unwrap();
+    Club::start(&dir, "bare").admin("allowpubkey", 4);
+    dir.ok("restore backup --db bare");
+    let club = Club::start(&dir, "bare");
+    assert_eq!((club.members(), club.banned()), (vec![0, 1, 2, 4], vec![3]));
+    assert_eq!(club.relay_key(), relay_key);
+}
+
+/// No event arrives between the two backups, so only their labels show which store is newer.
+#[test]
+fn second_backup_of_a_move_brings_the_later_bans_and_removals() {
+    let dir = test_dir();
+    let old = || dir.serve("old");
+    let admin = |words: &str, person| dir.ok(&format!("admin --db old {words} {}", key(person)));
+    let relay = old();
+    admin("allowpubkey", 0);
+    admin("allowpubkey", 1);
+    dir.ok("backup first --db old");
+    dir.ok("restore first --db new");
+    admin("unallowpubkey", 1);
+    admin("banpubkey", 2);
+    drop(relay);
+    dir.ok("backup last --db old");
+    dir.ok("restore last --db new");
+    let club = Club::start(&dir, "new");
+    assert_eq!((club.members(), club.banned()), (vec![0], vec![2]));
+
+    // From now on, the new machine's decisions are the later ones.
+    club.back_up("there").admin("unbanpubkey", 2);
+    drop(club);
+    for backup in ["there", "last", "first"] {
+        dir.ok(&format!("restore {backup} --db new"));
+        let club = Club::start(&dir, "new");
+        assert_eq!((club.members(), club.banned()), (vec![0], vec![]), "{backup}");
+    }
+}
+
+#[test]
+fn banned_authors_events_return_only_once_the_ban_is_lifted() {
+    let dir = test_dir();
+    let (kept, banned) = (notes(0, 0..5), notes(1, 0..7));
+    import(&dir, "db", &[&kept[..], &banned].concat());
+    dir.ok("backup backup --db db");
+    let author = banned[0]["pubkey"].as_str().unwrap();
+    let admin = |db: &str, method: &str| {
+        let _relay = dir.serve(db);
+        dir.ok(&format!("admin --db {db} {method} {author}"));
+    };
+    for db in ["db", "fresh"] {
+        admin(db, "banpubkey");
+        assert!(dir.ok(&format!("restore backup --db {db}")).count(BANNED) >= 7);
+        assert_eq!(stored(&dir, db), ids_of(&kept));
+        admin(db, "unbanpubkey");
+        assert_eq!(dir.ok(&format!("restore backup --db {db}")).count(BACK), 7);
+    }
+}
+
+#[test]
+fn stricter_privacy_applies_whichever_store_has_it() {
+    let private = [
+        "auth.members_only = true\npolicy.authors_only = true",
+        "auth.private_kinds = [4, 1059, 30078]",
+    ];
+    for (config, private_db) in private.iter().flat_map(|it| [(it, "backed-up"), (it, "db")]) {
+        let dir = test_dir();
+        dir.write("private.toml", config);
+        for (author, db) in ["backed-up", "db"].into_iter().enumerate() {
+            let flags = if db == private_db { "--config private.toml" } else { "" };
+            import(&dir, &format!("{db} {flags}"), &notes(author, 0..3));
+        }
+        dir.ok("backup backup --db backed-up");
+        let restored = dir.run("restore backup --db db");
+        assert!(restored.code == 3 && restored.stderr.contains("will not start"), "{restored:?}");
+        let started = RelayProcess::try_start(&mut dir.command("--listen 127.0.0.1:0 --db db"));
+        assert!(started.err().unwrap().contains("auth.make_public"), "{config} {private_db}");
+    }
+}
+
+#[test]
+fn unreadable_ban_file_fails_the_restore_and_is_named() {
+    for db in ["backup", "db"] {
+        let dir = test_dir();
+        back_up_club(&dir);
+        dir.write(&format!("{db}/moderation.json"), "{");
+        let failed = dir.run("restore backup --db db");
+        let expected = format!("{db}/moderation.json cannot be read");
+        assert!(failed.code == 1 && failed.stderr.contains(&expected), "{failed:?}");
+        fs::remove_file(dir.path(db).join("moderation.json")).unwrap();
+        dir.ok("restore backup --db db");
+        assert_eq!(Club::start(&dir, "db").banned(), [3]);
+    }
+}

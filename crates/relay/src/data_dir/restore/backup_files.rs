@@ -1,0 +1,55 @@
+//! Copies a backup's files, except its events, into the staging directory of a restore.
+//!
+//! Root may read the backup as itself, while the store's owner chose the names of its entries. So
+//! symbolic links are recreated, and never followed.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+
+use anyhow::Context;
+use zeolite_store::{DATA_FILE, create_private_dir};
+
+use crate::data_dir::copy::{CONSUMERS_DIR, MIRRORS_DIR, OWN_FILES, is_skipped, write_private};
+use crate::system::identity::{as_owner, at_named_path};
+
+/// Leaves out the operator's own files if `db` has a file of that name, which is the newer one.
+pub(super) fn copy(backup: &Path, db: &Path, staging: &Path) -> anyhow::Result<()> {
+    at_named_path(backup, || {
+        for name in list(backup).with_context(|| format!("cannot read {}", backup.display()))? {
+            let mut own = OWN_FILES.iter().chain(&[MIRRORS_DIR, CONSUMERS_DIR]);
+            let is_in_db = as_owner(|| db.join(&name).symlink_metadata().is_ok());
+            if own.any(|own| name == *own) || !(is_skipped(&name) || is_in_db) {
+                let from = backup.join(&name);
+                copy_entry(&from, &staging.join(&name))
+                    .with_context(|| format!("cannot copy {}", from.display()))?;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
+    let entry = from.symlink_metadata()?;
+    if entry.is_file() {
+        let mut file = File::open(from)?;
+        as_owner(|| write_private(&mut file, to, entry.permissions().mode()))
+    } else if entry.is_symlink() {
+        let target = fs::read_link(from)?;
+        as_owner(|| symlink(target, to))
+    } else if entry.is_dir() && !from.join(DATA_FILE).exists() {
+        as_owner(|| create_private_dir(to))?;
+        for name in list(from)? {
+            copy_entry(&from.join(&name), &to.join(&name))?;
+        }
+        as_owner(|| File::open(to))?.sync_all()
+    } else {
+        Ok(())
+    }
+}
+
+fn list(dir: &Path) -> io::Result<Vec<OsString>> {
+    fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name())).collect()
+}
