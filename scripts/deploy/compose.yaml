@@ -11,6 +11,8 @@ services:
       context: .
       dockerfile: Containerfile
     image: zeolite
+    # Otherwise `docker compose up` keeps the image that it built from an earlier release.
+    pull_policy: build
     restart: unless-stopped
     # `zeolite-relay config --example` describes every setting. Environment variables override the file.
     environment:
@@ -25,6 +27,7 @@ services:
       - ZEOLITE_METRICS_LISTEN=0.0.0.0:7448
     volumes:
       - events:/data
+      - backups:/backups
     read_only: true
     tmpfs: ["/tmp:mode=1777,size=256m"]
     cap_drop: [ALL]
@@ -54,4 +57,5 @@ networks:
 
 volumes:
   events:
+  backups:
   certificates:
