@@ -142,7 +142,7 @@ fn private_relay_guide_works() {
 
     guide.load_page(include_str!("../../../../docs/backup.md"), &[]);
     guide.run_remaining();
-    guide.run("test -s var/backups/zeolite/first/members.jsonl", &[]);
+    guide.run("test -s var/backups/zeolite/backup-*/members.jsonl", &[]);
     guide.run("zeolitectl status", &["read only members"]);
 }
 

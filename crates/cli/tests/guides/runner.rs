@@ -78,7 +78,14 @@ impl Guide {
             dir: TestDir::new(RELAY),
             printed: String::new(),
         };
-        for name in ["bin", "etc/zeolite", "etc/cron.daily", "var/lib/zeolite", "var/log/zeolite"] {
+        for name in [
+            "bin",
+            "etc/zeolite",
+            "etc/cron.d",
+            "etc/cron.daily",
+            "var/lib/zeolite",
+            "var/log/zeolite",
+        ] {
             fs::create_dir_all(guide.dir.path(name)).expect("a directory");
         }
         guide.dir.write(SERVICE_FILE, guide.rewrite_ports_and_paths(PACKAGED_CONFIGURATION));
