@@ -144,7 +144,7 @@ pub fn advise(error: OpenError) -> anyhow::Error {
     }
     let advice = match &error {
         OpenError::Format { found, expected } if found > expected => {
-            "a later version has converted it; use that version, or restore a backup from before \
+            "a later version has converted it; use that version, or serve a backup from before \
              the upgrade"
         }
         // The message already includes its source's advice, which an error chain would repeat.

@@ -32,12 +32,12 @@ const UNREADABLE_WARNING: &str = "the store was corrupt, and some events that ar
 
 pub(crate) fn run(args: &RestoreArgs, config: &Config) -> anyhow::Result<Exit> {
     // Report a running relay before the long verification.
-    if has_data_file(&config.db) {
-        RepairSource::open(&config.db)
-            .map_err(|error| in_use(repair::explain_error(error), in_place::IN_USE_ADVICE))?;
-        in_place::ensure_no_foreign_tables(config)?;
-    }
-    let backup = Backup::open(&args.backup, config)?;
+    let current = has_data_file(&config.db).then(|| RepairSource::open(&config.db)).transpose();
+    let current_id = current
+        .map_err(|error| in_use(repair::explain_error(error), in_place::IN_USE_ADVICE))?
+        .and_then(|current| current.id());
+    in_place::ensure_no_foreign_tables(config)?;
+    let backup = Backup::open(&args.backup, current_id, config)?;
     let swap = in_place::begin(config)?;
     let summary = build(&backup, &swap, config)
         .and_then(|summary| in_place::verify(&swap).map(|()| summary))

@@ -251,7 +251,7 @@ fn serve_until_exit(dir: &TestDir) -> (Option<i32>, String) {
 #[track_caller]
 fn assert_start_fails_permanently(dir: &TestDir) {
     let (code, log) = serve_until_exit(dir);
-    assert!(code == Some(3) && log.contains("zeolite-relay repair OUT"), "{code:?}: {log}");
+    assert!(code == Some(3) && log.contains("zeolite-relay repair --in-place"), "{code:?}: {log}");
     assert!(!log.contains("listening") && !log.contains("was ended"), "{log}");
     let unit = include_str!("../../../../scripts/deploy/systemd/zeolite-relay.service");
     let codes = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));

@@ -74,6 +74,11 @@ fn files_of_every_command_belong_to_the_owner_of_the_directory() {
     dir.ok("check --db service/backup");
     dir.ok("compact service/compacted --db service/relay");
     dir.ok("repair service/repaired --db service/relay");
+    dir.ok("backup root/backup --db service/relay");
+    for command in ["restore root/backup", "repair --in-place", "compact --in-place"] {
+        dir.ok(&format!("{command} --db service/relay --set policy.authors_only=true"));
+    }
+    dir.ok("restore root/backup --db service/restored/relay");
     for path in all_files(&dir.path("service")).keys() {
         assert_eq!(owner(path), owner(&dir.path("service")), "{}", path.display());
     }

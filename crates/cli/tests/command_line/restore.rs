@@ -222,9 +222,12 @@ fn directory_of_copies_yields_the_newest_unless_it_has_several_stores() {
     dir.ok("backup copies --keep 7 --db fresh");
     let CommandOutput { code, stderr, .. } = dir.run("restore copies --db fresh");
     assert!(
-        code == 1 && stderr.contains("(20 events)") && stderr.contains("(1 events)"),
+        code == 1 && stderr.contains("(events: 20)") && stderr.contains("(events: 1)"),
         "{stderr}"
     );
+    dir.ok("backup copies --keep 7 --db db");
+    assert_eq!(dir.ok("restore copies --db db").count(RESTORED), 20);
+    assert_eq!(dir.run("restore copies --db fresh").code, 1);
 }
 
 #[test]

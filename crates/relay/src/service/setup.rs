@@ -86,7 +86,7 @@ pub(super) fn check_store_format(dir: &Path) -> anyhow::Result<()> {
         ),
         Some(found) => bail!(
             "the store {shown} has format {found}, and this program reads formats up to \
-             {FORMAT_VERSION}. Install the newer program again, or restore a backup in an older format"
+             {FORMAT_VERSION}. Install the newer program again, or serve a backup in an older format"
         ),
     }
 }

@@ -19,8 +19,8 @@ use super::log::with_priority;
 
 const CORRUPTION_MESSAGE: &str = "\n\
     The process was ended while it worked on the store, most likely by a damaged page of data.mdb.\n\
-    `zeolite-relay check` finds the damage, and `zeolite-relay repair OUT` salvages the rest into \
-    a new store.\n";
+    `zeolite-relay check` finds the damage, and `zeolite-relay repair --in-place` salvages \
+    the rest.\n";
 
 const OUT_OF_MEMORY_MESSAGE: &str = "\n\
     The process ran out of memory. The store needs no check. Give the process more memory, or lower\n\

@@ -60,7 +60,7 @@ impl Map {
         self.corruption.get_or_init(|| {
             let corruption = format!(
                 "page {page} of data.mdb is damaged, so nothing is written; stop the relay, and run \
-                 `zeolite-relay repair OUT`"
+                 `zeolite-relay repair --in-place`"
             );
             tracing::error!("{corruption}");
             corruption

@@ -57,7 +57,7 @@ fn log_conversion_start(dir: &Path, found: u32) {
     };
     tracing::warn!(
         "{what} to format {FORMAT_VERSION}, in {}. Earlier versions cannot open the result. To go \
-         back to one, restore a backup; without one, `export` the events with this version, `import` \
+         back to one, serve a backup; without one, `export` the events with this version, `import` \
          them into a new directory with the earlier one, and copy moderation.json, \
          members.jsonl and relay.key there",
         dir.display()

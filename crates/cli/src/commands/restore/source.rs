@@ -13,6 +13,8 @@ use crate::commands::backup::catalog::{self, Copy, Label};
 use crate::commands::repair::explain_error;
 use crate::commands::{check, in_use, terminal};
 
+type StoreId = [u8; 16];
+
 /// An intact backup. No relay can start on it while this exists.
 pub(super) struct Backup {
     pub(super) path: PathBuf,
@@ -23,8 +25,12 @@ pub(super) struct Backup {
 
 impl Backup {
     /// `named` is a backup, or a directory of dated backups.
-    pub(super) fn open(named: &Path, config: &Config) -> anyhow::Result<Self> {
-        let path = at_named_path(named, || find(named))?;
+    pub(super) fn open(
+        named: &Path,
+        current_id: Option<StoreId>,
+        config: &Config,
+    ) -> anyhow::Result<Self> {
+        let path = at_named_path(named, || find(named, current_id))?;
         at_named_path(&path, || Self::open_copy(&path, config))
     }
 
@@ -55,7 +61,7 @@ impl Backup {
 }
 
 /// Returns `named` if it is a backup, or else the newest copy in it.
-fn find(named: &Path) -> anyhow::Result<PathBuf> {
+fn find(named: &Path, current_id: Option<StoreId>) -> anyhow::Result<PathBuf> {
     let name = named.display();
     let entry = named.metadata().with_context(|| format!("cannot read the backup {name}"))?;
     ensure!(
@@ -69,42 +75,47 @@ fn find(named: &Path) -> anyhow::Result<PathBuf> {
     ensure!(!is_unfinished_copy(named), "{name} is an unfinished copy; name another backup");
     let mut copies = catalog::list(named).with_context(|| format!("cannot read {name}"))?;
     copies.retain(|copy| !is_unfinished_copy(&copy.path));
-    let newest = newest_of_each_store(copies);
-    match newest.as_slice() {
-        [] => bail!(
+    let stores = newest_of_each_store(copies);
+    let Some((newest, others)) = stores.split_first() else {
+        bail!(
             "{name} is not a backup: it has neither a {DATA_FILE} nor dated copies. Name a directory \
              that `backup` wrote to"
-        ),
-        [(copy, _)] => Ok(copy.clone()),
-        // After a loss, the newest copy may be of the empty store that took the real one's place.
-        several => {
-            let lines = several.iter().map(|(path, store)| {
-                let events = store.as_ref().and_then(RepairSource::events);
-                let events = events.map_or("unreadable".to_owned(), |it| format!("{it} events"));
-                format!("\n  {} ({events})", path.display())
-            });
-            bail!(
-                "{name} holds copies of several stores, so name the one to restore. The newest copy \
-                 of each is:{}",
-                lines.collect::<String>()
-            )
-        }
+        );
+    };
+    // After a loss, the newest copy may be of the empty store that took the real one's place.
+    let is_largest = others.iter().all(|other| other.events < newest.events);
+    if others.is_empty() || (newest.id == current_id && is_largest) {
+        return Ok(newest.path.clone());
     }
+    let describe = |copy: &Candidate| {
+        format!("\n  {} (events: {})", copy.path.display(), copy.events.unwrap_or_default())
+    };
+    bail!(
+        "{name} holds copies of several stores, so name the one to restore. The newest copy of each \
+         is:{}",
+        stores.iter().map(describe).collect::<String>()
+    )
+}
+
+struct Candidate {
+    path: PathBuf,
+    id: Option<StoreId>,
+    events: Option<u64>,
 }
 
 /// Takes copies oldest first, and returns them newest first. A copy whose id is unreadable counts
 /// only if it is the newest, so that it is reported as corrupt rather than skipped.
-fn newest_of_each_store(copies: Vec<Copy>) -> Vec<(PathBuf, Option<RepairSource>)> {
-    let (mut ids, mut newest) = (Vec::new(), Vec::new());
+fn newest_of_each_store(copies: Vec<Copy>) -> Vec<Candidate> {
+    let mut newest: Vec<Candidate> = Vec::new();
     for Copy { path, .. } in copies.into_iter().rev() {
         let store = RepairSource::open(&path).ok();
-        match store.as_ref().and_then(RepairSource::id) {
-            None if newest.is_empty() => return vec![(path, store)],
-            Some(id) if !ids.contains(&id) => {
-                ids.push(id);
-                newest.push((path, store));
-            }
-            _ => {}
+        let id = store.as_ref().and_then(RepairSource::id);
+        let copy = Candidate { path, id, events: store.as_ref().and_then(RepairSource::events) };
+        if id.is_none() && newest.is_empty() {
+            return vec![copy];
+        }
+        if id.is_some() && newest.iter().all(|known| known.id != id) {
+            newest.push(copy);
         }
     }
     newest

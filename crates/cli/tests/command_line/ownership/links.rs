@@ -113,6 +113,25 @@ fn copy_that_root_owns_has_no_link_of_the_owner() {
     }
 }
 
+/// Earlier releases copied the owner's links into root's backups.
+#[test]
+fn restore_does_not_follow_links_in_a_backup_of_root() {
+    for name in ["notes.txt", "moderation.json", "relay.key", "strangers.txt", "consumers"] {
+        with_each_store(|dir| {
+            dir.ok(&format!("backup root/backup --db {DB}"));
+            dir.write(&format!("{DB}/strangers.txt"), "version 1\n");
+            lchown(dir.path(&format!("{DB}/strangers.txt")), Some(SERVICE.0), None).unwrap();
+            let target = if name == "consumers" { "root" } else { "root/secret" };
+            plant(dir, &format!("root/backup/{name}"), target);
+            let ran = dir.run(&format!("restore root/backup --db {DB}"));
+            assert!(!format!("{ran:?}").contains(SECRET.trim()), "{ran:?}");
+            let mut grep = dir.command_of("grep", "-r");
+            let found = grep.args([SECRET.trim(), "service"]).output().unwrap();
+            assert_eq!(found.status.code(), Some(1), "{name}: {found:?}");
+        });
+    }
+}
+
 #[test]
 fn named_path_in_a_directory_of_the_owner_cannot_be_redirected() {
     with_each_store(|dir| {
