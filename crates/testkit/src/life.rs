@@ -22,8 +22,8 @@
 //! | actor | possible steps |
 //! |---|---|
 //! | clients | publish, replace, delete and vanish; send floods, expiring events and duplicates; hoard memory |
-//! | the operator | imports events, deletes by filter or IP address, bans, changes the members, reloads with different limits, upgrades, restarts, or loses the configuration; switches to a copy made by `backup`, `compact` or `repair`, or to an older backup |
-//! | the environment | advances the clock by up to 200 days, adds old events to the upstream, kills relays, fills the disk, or crashes the plugin |
+//! | the operator | imports events, deletes by filter or IP address, bans, changes the members, reloads with different limits, upgrades, restarts, or loses the configuration; runs `backup --keep`, `compact --in-place` and `repair --in-place`; restores a backup over an intact, corrupt, missing or fresh store |
+//! | the environment | advances the clock by up to 200 days, adds old events to the upstream, kills relays and commands, fills the disk, corrupts an event, or crashes the plugin |
 //!
 //! Ordinary settings are given small values, so that even a small store compacts its index and hits
 //! its limits. A few runs import 70,000 events that all expire at the same moment.
@@ -46,6 +46,9 @@
 //! 5. `/health`, `status` and exit codes are consistent with what clients observe.
 //! 6. At the end, a request takes at most three times as many steps (`zeolite_query_steps_total`)
 //!    as it does in a fresh store with the same events. Counts below 16 are rounded up to 16.
+//!
+//! A command that replaces the store is also checked before the relay starts again: a kill must leave
+//! the old store or the new one, a failure must change nothing, and a rerun must lose nothing.
 //!
 //! These runs don't cover power cuts, corrupted pages, NATS, invitations or live subscriptions, and
 //! the upstream is always another zeolite. Other tests cover those cases, and `just bench-aging`
@@ -81,10 +84,10 @@ use rustix::process::Signal;
 use self::authors::Authors;
 use self::events::EventIndex;
 use self::machine::{Binaries, Machine};
-use self::model::Model;
 use self::relay::{Relay, Role};
 use self::scenario::Scenario;
 use self::setup::{Limits, Setup};
+use self::steps::Backup;
 use crate::TestRng;
 
 const HOUR: u64 = 3_600;
@@ -168,8 +171,8 @@ struct Simulation {
     /// Indexed by [`Role`].
     relays: [Relay; 4],
     machine: Machine,
-    /// A snapshot of the model from when the `backup` directory was written.
-    backup: Option<Model>,
+    /// The copies that `backup --keep` has made and must still have, oldest first.
+    backups: Vec<Backup>,
     /// Every event that the operator has imported into the main relay.
     imported: HashSet<EventIndex>,
     is_guest_allowed: bool,
@@ -191,7 +194,7 @@ impl Simulation {
             rng,
             relays: std::array::from_fn(|_| Relay::new()),
             machine: Machine::new(binaries),
-            backup: None,
+            backups: Vec::new(),
             imported: HashSet::new(),
             is_guest_allowed: false,
             has_fault: false,

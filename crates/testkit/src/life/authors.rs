@@ -114,6 +114,18 @@ impl Authors {
         numbers
     }
 
+    /// Generates recent notes with a total size of at least `bytes`. No retention rule exempts their
+    /// author, who is never banned.
+    pub(super) fn write_notes(&mut self, bytes: u64, now: u64) -> Vec<EventIndex> {
+        let (mut numbers, mut total) = (Vec::new(), 0);
+        while total < bytes {
+            let number = self.long_event(COLLECTED.end - 1, 1, now - numbers.len() as u64);
+            total += self.events[number].bytes;
+            numbers.push(number);
+        }
+        numbers
+    }
+
     /// Generates reactions that expire in a day. Signing this many would be too slow.
     pub(super) fn write_mass_expiry(&mut self, now: u64) -> Vec<EventIndex> {
         let mut factory = Factory::unsigned(self.seed);

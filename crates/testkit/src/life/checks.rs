@@ -116,6 +116,23 @@ impl Simulation {
             .or_else(|| self.find_wrong_status(own))
     }
 
+    /// Checks that the stopped main relay's store has the `expected` events, and no forbidden ones.
+    pub(super) fn check_store_has(&mut self, expected: &[EventIndex]) {
+        let own = StoreSnapshot { role: Role::Main, events: self.export(Role::Main, "") };
+        let checker = self.checker(&own);
+        if let Some(fault) =
+            checker.find_missing(expected).or_else(|| checker.find_forbidden_event())
+        {
+            panic!("in the new store, {fault}");
+        }
+    }
+
+    /// Whether the main relay is yet to remove some of these `events`, for their age or a ban.
+    pub(super) fn has_pending_removals(&self, events: Vec<EventIndex>) -> bool {
+        let own = StoreSnapshot { role: Role::Main, events };
+        self.checker(&own).find_overdue_removal(self.machine.now()).is_some()
+    }
+
     /// The stored events that had to pass the write policy. Imports bypass it.
     fn policy_checked_events(&self, own: &StoreSnapshot) -> impl Iterator<Item = &Event> {
         let is_judged =

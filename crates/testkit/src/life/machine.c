@@ -1,5 +1,8 @@
 // Loaded into each process of a life by LD_PRELOAD. It moves the clocks, and bounds the disk.
 // LIFE_MACHINE names a directory with the file `state`, which machine.rs writes.
+//
+// A mishap affects a single command: LIFE_FREE_BLOCKS gives it a nearly full disk of its own, and
+// LIFE_FSYNCS_LEFT or LIFE_RENAMES_LEFT kills it after that many calls.
 
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -48,6 +51,7 @@ static struct state before_start = {0, -1, 0};
 static struct state *state = &before_start;
 static int uses_small_disk;
 static char disk_path[4096];
+static _Atomic long fsyncs_left = -1, renames_left = -1;
 
 // The threads that wait with a time-out; 0 is a free slot.
 static _Atomic pid_t sleepers[SLEEPERS_MAX];
@@ -74,6 +78,14 @@ __attribute__((constructor)) static void join_machine(void) {
   close(file);
   uses_small_disk = getenv("LIFE_SMALL_DISK") != NULL;
   snprintf(disk_path, sizeof disk_path, "%s/disk", machine);
+  if (getenv("LIFE_FSYNCS_LEFT")) fsyncs_left = atol(getenv("LIFE_FSYNCS_LEFT"));
+  if (getenv("LIFE_RENAMES_LEFT")) renames_left = atol(getenv("LIFE_RENAMES_LEFT"));
+  if (getenv("LIFE_FREE_BLOCKS")) {
+    before_start.skipped_s = state->skipped_s;
+    before_start.free_blocks = atol(getenv("LIFE_FREE_BLOCKS"));
+    state = &before_start;
+    uses_small_disk = 1;
+  }
 
   struct sigaction action = {.sa_sigaction = wake_sleepers, .sa_flags = SA_SIGINFO | SA_RESTART};
   sigaction(SIGURG, &action, NULL);
@@ -234,6 +246,14 @@ int statvfs(const char *path, struct statvfs *stat) {
 }
 
 // A life has kills but no power cuts, so it need not wait for the disk.
-int fsync(int file) { return file < 0 ? -1 : 0; }
+int fsync(int file) {
+  if (fsyncs_left-- == 0) raise(SIGKILL);
+  return file < 0 ? -1 : 0;
+}
 
 int fdatasync(int file) { return fsync(file); }
+
+int rename(const char *from, const char *to) {
+  if (renames_left-- == 0) raise(SIGKILL);
+  return REAL(rename)(from, to);
+}

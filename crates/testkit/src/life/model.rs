@@ -60,6 +60,8 @@ pub(super) struct Model {
     pub(super) unbanned_at: BTreeMap<usize, u64>,
     /// Events that the operator has deleted on a node. The cluster may keep them out.
     pub(super) deleted_in_cluster: HashSet<EventIndex>,
+    /// The paths of the backups that were made from this store, or restored into it.
+    pub(super) known_backups: BTreeSet<String>,
     /// Whether the disk has been full in this round.
     pub(super) has_disk_pressure: bool,
     /// Whether the relay may reject evictable events because it has evicted some in an earlier round.
@@ -102,14 +104,25 @@ impl Model {
         }
     }
 
-    /// Resets the model to a backup's events. Current bans stay, as `docs/backup.md` advises.
-    pub(super) fn restore(&mut self, backup: Self) {
-        let replicated = std::mem::take(&mut self.replicated);
-        let limits = self.limits.pop().expect("some limits are in force");
-        self.ever_stored = backup.ever_stored;
-        self.has_evicted = backup.has_evicted;
-        self.begin_round(backup.stored, limits, self.round_start);
-        self.replicated = replicated;
+    /// Forgets everything that was in the data directory.
+    pub(super) fn lose_store(&mut self) {
+        self.arrivals.clear();
+        self.stored.clear();
+        self.ever_stored.clear();
+        self.known_backups.clear();
+        self.bans = Bans::default();
+        self.bans_of_round = Bans::default();
+        self.has_evicted = false;
+    }
+
+    /// Adds a backup's events and its authors' deletions to those that the store already has.
+    pub(super) fn restore(&mut self, backup: &Self) {
+        self.ever_stored.extend(&backup.ever_stored);
+        self.known_backups.extend(backup.known_backups.iter().cloned());
+        self.has_evicted |= backup.has_evicted;
+        for &number in &backup.stored {
+            self.record_arrival(number, PublishOutcome::Stored);
+        }
     }
 
     /// All events that the store may have had in this round.

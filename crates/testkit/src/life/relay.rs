@@ -151,7 +151,11 @@ impl Simulation {
 
     /// The events that `export` prints with these flags, in their order.
     pub(super) fn export(&mut self, role: Role, flags: &str) -> Vec<EventIndex> {
-        let line = format!("export --db {} {flags}", role.name());
+        self.export_from(role.name(), flags)
+    }
+
+    pub(super) fn export_from(&mut self, db: &str, flags: &str) -> Vec<EventIndex> {
+        let line = format!("export --db {db} {flags}");
         let output = CommandOutput::of(&mut self.machine.command(&line));
         assert_eq!(output.code, 0, "{line}: {}", output.stderr);
         output.stdout.lines().map(|line| self.identify_event(line)).collect()

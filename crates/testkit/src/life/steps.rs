@@ -3,11 +3,14 @@
 mod backups;
 mod clients;
 mod faults;
+mod mishaps;
 mod operator;
+mod restores;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 
+pub(super) use self::backups::Backup;
 use super::authors::Traffic;
 use super::events::EventIndex;
 use super::model::PublishOutcome;
@@ -32,8 +35,9 @@ const STEPS: &[(Step, u32)] = &[
     (Simulation::operator_upgrades, 20),
     (Simulation::operator_restarts, 25),
     (Simulation::relay_is_killed, 40),
-    (Simulation::operator_serves_copy, 40),
+    (Simulation::operator_rebuilds_store, 40),
     (Simulation::configuration_is_lost, 35),
+    (Simulation::operator_imports_near_limit, 80),
 ];
 
 /// The number of leading entries of `STEPS` that every run enables.
@@ -51,8 +55,11 @@ impl Simulation {
     }
 
     pub(super) fn run_steps(&mut self, steps: &[(Step, u32)]) {
-        if self.rng.random_ratio(1, 6) {
-            self.back_up_or_restore();
+        // These come first, while the model knows the store's exact contents.
+        match self.rng.random_range(0..8) {
+            0..2 => self.operator_backs_up(),
+            2..4 => self.operator_restores(),
+            _ => {}
         }
         if self.rng.random_ratio(1, 3) {
             self.begin_fault();

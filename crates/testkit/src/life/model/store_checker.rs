@@ -74,6 +74,13 @@ impl<'m> StoreChecker<'m> {
         })
     }
 
+    /// Finds an event in `expected` that is missing without a reason. Eviction doesn't count as one.
+    pub(in crate::life) fn find_missing(&self, expected: &[EventIndex]) -> Option<String> {
+        let is_lost =
+            |number: &&EventIndex| !self.found.contains(number) && !self.may_be_missing(**number);
+        expected.iter().find(is_lost).map(|&number| format!("{} is lost", self.events[number]))
+    }
+
     /// Reports eviction that left the store at less than half of its size limit.
     pub(in crate::life) fn find_needless_eviction(&self) -> Option<String> {
         let Self { model, events, .. } = *self;

@@ -1,4 +1,4 @@
-//! Simulation steps that back up, copy or restore the store, or lose its configuration.
+//! Simulation steps that back up the store, or lose its configuration.
 
 use std::fs;
 
@@ -8,57 +8,79 @@ use serde_json::json;
 
 use crate::RelayProcess;
 use crate::life::Simulation;
+use crate::life::model::Model;
 use crate::life::relay::Role;
 use crate::life::setup::Purpose;
 
-impl Simulation {
-    pub(super) fn operator_serves_copy(&mut self) {
-        let command = self.pick(&["backup", "compact", "repair"]);
-        let signal = self.pick(&[Signal::TERM, Signal::KILL]);
-        self.log_step(format_args!("{command} and {signal:?}; the relay goes on with the copy"));
-        if command != "backup" {
-            self.stop(Role::Main, signal);
-        }
-        self.run_ok(Role::Main, &format!("{command} copy"));
-        self.stop(Role::Main, signal);
-        self.replace("main", "copy");
-        self.start(Role::Main);
-    }
+/// The directory that `backup --keep` writes to.
+pub(super) const BACKUPS: &str = "backups";
 
+const COPIES_KEPT: usize = 2;
+
+/// A copy of the main relay's store, and the relay's state when it was made.
+#[derive(Clone)]
+pub(in crate::life) struct Backup {
+    pub(super) path: String,
+    pub(super) model: Model,
+    pub(super) is_guest_allowed: bool,
+}
+
+impl Simulation {
     /// Must run at the start of a round, when the model knows the store's exact contents.
-    pub(super) fn back_up_or_restore(&mut self) {
-        let Some(backup) = self.backup.take() else {
-            self.log_step("backup");
-            self.run_ok(Role::Main, "backup backup");
-            self.backup = Some(self.relay(Role::Main).model.clone());
-            return;
-        };
-        self.log_step("the backup is restored");
-        self.stop(Role::Main, Signal::TERM);
-        for name in ["moderation.json", "members.jsonl", "spare"] {
-            if self.machine.dir.path("main").join(name).exists() {
-                self.replace(&format!("backup/{name}"), &format!("main/{name}"));
+    pub(super) fn operator_backs_up(&mut self) {
+        let line = format!("backup {BACKUPS} --keep {COPIES_KEPT}");
+        self.log_step(&line);
+        if self.rng.random() {
+            let has_run = !self.entries_of("main/backup-status").is_empty();
+            let code = self.run_with_mishap(&line);
+            let newest = self.backups.last().map(|backup| backup.path.clone());
+            let has_new_copy = self.record_copies();
+            let has_newest = newest.is_none_or(|path| self.machine.dir.path(&path).exists());
+            assert!(has_newest || has_new_copy, "the last good copy is gone");
+            assert!(code != Some(0) || has_new_copy, "a successful backup makes no copy");
+            // Only the first run needs disk space to record its failure.
+            if code == Some(1) && has_run {
+                self.machine.skip(2);
+                let status = self.run(Role::Main, "status").stdout;
+                assert!(status.contains("backup_failed"), "status hides a failure: {status}");
             }
         }
-        self.replace("main", "backup");
-        let newer = self.relay(Role::Main).model.stored.clone();
-        for &number in &backup.stored {
-            self.record_replication_from(Role::Main, number);
-        }
-        self.model(Role::Main).restore(backup);
-        self.start(Role::Main);
-        if self.rng.random() {
-            self.log_step("import of the newer events");
-            self.import(Role::Main, &newer, "--protected");
-        }
+        let output = self.run_ok(Role::Main, &line);
+        assert!(self.record_copies(), "there is no new copy: {output:?}");
+        let entries = self.entries_of(BACKUPS);
+        assert!(entries.len() == self.backups.len() && entries.len() <= COPIES_KEPT, "{entries:?}");
     }
 
-    fn replace(&self, old: &str, new: &str) {
-        let old = self.machine.dir.path(old);
-        if old.is_dir() {
-            fs::remove_dir_all(&old).expect("the directory is ours");
-        }
-        fs::rename(self.machine.dir.path(new), old).expect("both are ours");
+    /// Updates `backups` from the directory. Returns whether it has a new copy.
+    fn record_copies(&mut self) -> bool {
+        let mut paths = self.entries_of(BACKUPS);
+        paths.retain(|path| path.contains("/backup-"));
+        self.backups.retain(|backup| paths.contains(&backup.path));
+        paths.retain(|path| !self.backups.iter().any(|backup| backup.path == *path));
+        let Some(path) = paths.pop() else { return false };
+        self.model(Role::Main).known_backups.insert(path.clone());
+        let mut model = self.relay(Role::Main).model.clone();
+        // Retention may have removed events since the round began.
+        let copied = self.export_from(&path, "");
+        let mut kept = self.export(Role::Main, "");
+        kept.retain(|number| model.stored.contains(number) && !copied.contains(number));
+        assert!(kept.is_empty(), "{path} lacks {}", self.authors.events[kept[0]]);
+        model.stored = copied;
+        self.backups.push(Backup { path, model, is_guest_allowed: self.is_guest_allowed });
+        true
+    }
+
+    /// The sorted paths of a directory's entries, or none if it is missing.
+    pub(super) fn entries_of(&self, dir: &str) -> Vec<String> {
+        let entries = fs::read_dir(self.machine.dir.path(dir)).into_iter().flatten().flatten();
+        let mut paths =
+            Vec::from_iter(entries.map(|entry| format!("{dir}/{}", entry.file_name().display())));
+        paths.sort();
+        paths
+    }
+
+    pub(super) fn remove_dir(&self, dir: &str) {
+        fs::remove_dir_all(self.machine.dir.path(dir)).expect("the directory is ours");
     }
 
     /// Checks that a private relay's store, or a copy, can't be served with the default settings.
@@ -86,7 +108,7 @@ impl Simulation {
             }
             Err(log) => assert!(log.contains("members_only"), "the refusal names no cure: {log}"),
         }
-        self.replace("main", "copy");
+        self.remove_dir("copy");
         self.start(Role::Main);
     }
 }

@@ -20,7 +20,40 @@ impl Simulation {
         self.import(Role::Main, &numbers, "");
     }
 
-    pub(super) fn import(&mut self, role: Role, numbers: &[EventIndex], flags: &str) {
+    /// Fills a half-empty store to a little under or over its limit. The exit code must tell which.
+    pub(super) fn operator_imports_near_limit(&mut self) {
+        let is_disturbed = self.has_fault || self.relay(Role::Main).model.has_disk_pressure;
+        let Some(bytes_max) = self.limits.bytes_max.filter(|_| !is_disturbed) else { return };
+        // A mirror or another node could add events in the meantime.
+        let is_stopped = self.rng.random() || self.setup.roles().len() > 1;
+        let (percent, expected_code) = self.pick(&[(90, 0), (110, 3)]);
+        if is_stopped {
+            self.stop(Role::Main, Signal::TERM);
+        }
+        let stored = self.export(Role::Main, "");
+        let used = self.limits.counted_bytes(&self.authors.events, stored.iter().copied());
+        // Events that are about to be removed would make space.
+        if used < bytes_max / 2 && !self.has_pending_removals(stored) {
+            self.log_step(format_args!("import to {percent} % of the limit, from {used} bytes"));
+            let bytes = bytes_max * percent / 100 - used;
+            let notes = self.authors.write_notes(bytes, self.machine.now());
+            if is_stopped && self.rng.random() {
+                self.write_events(&notes);
+                self.run_with_mishap("import events.ndjson");
+            }
+            assert_eq!(
+                self.import(Role::Main, &notes, ""),
+                expected_code,
+                "the import's exit code"
+            );
+        }
+        if is_stopped {
+            self.start(Role::Main);
+        }
+    }
+
+    /// Returns the exit code.
+    pub(super) fn import(&mut self, role: Role, numbers: &[EventIndex], flags: &str) -> i32 {
         self.write_events(numbers);
         if role == Role::Main {
             self.imported.extend(numbers);
@@ -29,18 +62,19 @@ impl Simulation {
             self.record_arrival(role, number, PublishOutcome::Unknown);
         }
         // A failed import is retried, so the events are recorded both before and after it.
-        self.run_ok(role, &format!("import events.ndjson {flags}"));
+        let output = self.run_ok(role, &format!("import events.ndjson {flags}"));
         for &number in numbers {
             self.record_arrival(role, number, PublishOutcome::Imported);
             if role == Role::Main && self.is_removed_at_startup(number) {
                 self.model(role).deleted_in_cluster.insert(number);
             }
         }
+        output.code
     }
 
     /// Importing into a stopped node can't restore previously banned events
     /// (`docs/cluster-nats.md`).
-    fn is_removed_at_startup(&self, number: EventIndex) -> bool {
+    pub(super) fn is_removed_at_startup(&self, number: EventIndex) -> bool {
         let node = self.relay(Role::Main);
         let event = &self.authors.events[number];
         let unbanned_at = event.author.and_then(|key| node.model.unbanned_at.get(&key));
