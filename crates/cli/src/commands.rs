@@ -160,7 +160,7 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
         None | Some(Command::Serve(_)) => serve(resolved, load),
         Some(Command::Reload) => reload::run(&resolved, RunningRelay::reload),
         Some(Command::Upgrade) => reload::run(&resolved, RunningRelay::upgrade),
-        Some(Command::Import(args)) => import::run(args, config),
+        Some(Command::Import(args)) => import::run(args, config, &resolved.extra),
         Some(Command::Export(args)) => export::run(args, config),
         Some(Command::Scan(args)) => export::scan(args, config),
         Some(Command::Delete(args)) => {

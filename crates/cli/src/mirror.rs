@@ -21,7 +21,7 @@ use zeolite_mirror::{
     Target,
 };
 use zeolite_relay::Monitor;
-use zeolite_relay::config::Config;
+use zeolite_relay::config::{Config, Resolved};
 use zeolite_relay::data_dir::is_for_members;
 use zeolite_relay::metrics::Metrics;
 use zeolite_relay::mirrors::{
@@ -55,13 +55,14 @@ pub fn main() -> ExitCode {
     let resolved = configure(cli.config.as_deref(), &cli.set, &[("db", cli.db.as_ref())]);
     let ran = resolved.and_then(|resolved| {
         let selection = select(&cli, &resolved)?;
-        let ran = run(&cli, selection, &resolved.config);
+        let ran = run(&cli, selection, &resolved);
         Ok(ran.map_err(|error| permissions::explain(error, Some(&resolved.config.db))))
     });
     finish("zeolite-mirror", ran)
 }
 
-fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Result<Exit> {
+fn run(cli: &CommandLine, selection: Selection, resolved: &Resolved) -> anyhow::Result<Exit> {
+    let config = &resolved.config;
     crash::explain(FAILED);
     if cli.into.is_none() {
         identity::act_as_owner(&config.db)?;
@@ -82,7 +83,7 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
         bail!("there is no store at {db}, so there is nothing to send; point --db at your store");
     }
     if cli.into.is_none() && !cli.dry_run {
-        let core = Core::start_as(config, Role::Mirror)
+        let core = Core::start_with(config, &resolved.extra, Role::Mirror)
             .map_err(|error| in_use(error, STORE_LOCKED_MESSAGE))?;
         if !config.auth.members_only && is_for_members(core.store())? {
             let mut private = config.clone();
@@ -106,7 +107,7 @@ fn run(cli: &CommandLine, selection: Selection, config: &Config) -> anyhow::Resu
             let target = |mirror: &Settings| run.relay_target(into, mirror);
             run.run_to_completion(mirrors, target, &runtime, None)
         }
-        None => run.dry_run(mirrors, config, &runtime),
+        None => run.dry_run(mirrors, resolved, &runtime),
     };
     // Don't wait for DNS lookups that are still in flight.
     runtime.shutdown_background();
@@ -156,14 +157,14 @@ impl RunContext<'_> {
     fn dry_run(
         &self,
         mirrors: Vec<Settings>,
-        config: &Config,
+        Resolved { config, extra, .. }: &Resolved,
         runtime: &Runtime,
     ) -> anyhow::Result<FinishedRun> {
         let store = read_only::open(config)?;
         let mut copy = None;
         if mirrors.iter().any(|mirror| mirror.restore) {
             terminal::say("the dry run collects into a temporary copy; the store is not modified");
-            let made = TemporaryCopy::new(store.as_ref(), config, &mirrors);
+            let made = TemporaryCopy::new(store.as_ref(), config, extra, &mirrors);
             copy = Some(made.context("cannot make a temporary copy of the people's events")?);
         }
         let target = |mirror: &Settings| {

@@ -60,14 +60,12 @@ const EXTRA_WORKERS: usize = 2;
 /// How long a user at a terminal has to cancel an import that a mirror would forward.
 const FORWARDING_DELAY: Duration = Duration::from_secs(5);
 
-pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
-    run_until(
-        args,
-        config,
-        &ExtraSettings::default(),
-        "run the command again with --private",
-        terminal::stop_on_signal,
-    )
+pub(crate) fn run(
+    args: &ImportArgs,
+    config: &Config,
+    extra: &ExtraSettings,
+) -> anyhow::Result<Exit> {
+    run_until(args, config, extra, "run the command again with --private", terminal::stop_on_signal)
 }
 
 /// Runs an import with the caller's own signal handling. `stop` creates the cancellation token, and

@@ -10,7 +10,7 @@ use anyhow::Context;
 use tempfile::TempDir;
 use zeolite_mirror::{Collection, Inboxes, PUBLIC_IDS_FILE, Settings};
 use zeolite_proto::{Event, EventId, Filter, PubKey, Verified};
-use zeolite_relay::config::Config;
+use zeolite_relay::config::{Config, ExtraSettings};
 use zeolite_relay::data_dir;
 use zeolite_relay::mirrors::MirroredStore;
 use zeolite_relay::server::{Core, Role};
@@ -45,6 +45,7 @@ impl TemporaryCopy {
     pub(super) fn new(
         original: Option<&Store>,
         config: &Config,
+        extra: &ExtraSettings,
         mirrors: &[Settings],
     ) -> anyhow::Result<Self> {
         let private = Permissions::from_mode(0o700);
@@ -70,7 +71,7 @@ impl TemporaryCopy {
                 copied => _ = copied.with_context(|| format!("copy {PUBLIC_IDS_FILE}"))?,
             }
         }
-        Ok(Self { core: Core::start_as(&config, Role::Mirror)?, _dir: dir })
+        Ok(Self { core: Core::start_with(&config, extra, Role::Mirror)?, _dir: dir })
     }
 
     pub(super) fn store_for(&self, mirror: &Settings) -> MirroredStore {

@@ -122,11 +122,20 @@ fn collector_copies_members_only_posts_only_once_its_relay_is_private() {
 }
 
 #[test]
-fn two_way_mirror_copies_members_only_posts_only_while_republishing_is_on() {
+fn two_way_mirror_copies_members_only_posts_only_while_make_public_is_set() {
+    check_two_way_mirror_republishes_only_with("auth.make_public");
+}
+
+#[test]
+fn two_way_mirror_copies_members_only_posts_only_while_republish_is_set() {
+    check_two_way_mirror_republishes_only_with("auth.republish");
+}
+
+fn check_two_way_mirror_republishes_only_with(setting: &str) {
     let mut fixture = Fixture::new();
     let table = table(&fixture.private_relay.url, "dir = 'both'");
     let relay = fixture.serve(&table);
-    let mut posts = fixture.check_only_messages_arrive();
+    let posts = fixture.check_only_messages_arrive();
     fixture.await_status("missing: events that the upstream serves only after authentication");
     let own = fixture.people.note(ALICE);
     relay.client().publish(&own);
@@ -135,12 +144,10 @@ fn two_way_mirror_copies_members_only_posts_only_while_republishing_is_on() {
         !member.query("own", &json!({"ids": [own["id"]]})).is_empty()
     });
 
-    for setting in ["auth.make_public", "auth.republish"] {
-        fixture.reload(&format!("{setting} = true\n{table}"));
-        fixture.store.await_events(&posts);
-        fixture.reload(&table);
-        posts = fixture.check_only_messages_arrive();
-    }
+    fixture.reload(&format!("{setting} = true\n{table}"));
+    fixture.store.await_events(&posts);
+    fixture.reload(&table);
+    fixture.check_only_messages_arrive();
 }
 
 #[test]
@@ -158,6 +165,16 @@ fn republishing_relay_keeps_messages_private_despite_a_mistake_in_private_kinds(
     fixture.store.write("a.toml", &config.replace("republish", "make_public"));
     let warnings = fixture.store.relay("config --config a.toml").stderr;
     assert!(warnings.contains("replace it with auth.republish"), "{warnings}");
+}
+
+#[test]
+fn standalone_mirror_republishes_into_a_public_store_if_told_to() {
+    let mut fixture = Fixture::new();
+    let (posts, messages) = fixture.post();
+    drop(fixture.serve(""));
+    let url = &fixture.private_relay.url;
+    fixture.store.collect(&format!("--from {url} --auth-key-file key --set auth.republish=true"));
+    assert_eq!(fixture.store.ids(), ids_of(&[posts, messages].concat()));
 }
 
 #[test]

@@ -22,7 +22,7 @@ use zeolite_session::LoginTerms;
 use zeolite_store::{RepairSource, Store, count};
 
 use super::{read_json, relay_key, write_json};
-use crate::config::Config;
+use crate::config::{Config, ExtraSettings};
 use crate::system::clock;
 
 pub(super) const FILE: &str = "access.json";
@@ -409,18 +409,23 @@ pub(crate) fn remember_members_only(dir: &Path) -> anyhow::Result<()> {
 }
 
 /// The kinds that a relay's mirrors may download while authenticated. `None` allows every kind.
-pub(crate) fn authenticated_kinds(config: &Config) -> Option<BTreeSet<Kind>> {
+pub(crate) fn authenticated_kinds(
+    config: &Config,
+    extra: &ExtraSettings,
+) -> Option<BTreeSet<Kind>> {
     let auth = &config.auth;
-    (!auth.members_only && !auth.make_public).then(|| auth.private_kinds.clone())
+    let republishes = extra.auth_republish || auth.make_public;
+    (!auth.members_only && !republishes).then(|| auth.private_kinds.clone())
 }
 
 /// Like [`authenticated_kinds`], for a standalone mirror. Its store is public if a relay last
 /// served it publicly or `relay.urls` is set. Any other store is a backup, and is unrestricted.
 pub(crate) fn standalone_authenticated_kinds(
     config: &Config,
+    extra: &ExtraSettings,
     store: &Store,
 ) -> Option<BTreeSet<Kind>> {
-    let configured = authenticated_kinds(config)?;
+    let configured = authenticated_kinds(config, extra)?;
     let Ok(saved) = Restrictions::read(store) else { return Some(configured) };
     let saved = saved.unwrap_or_default();
     if saved.members_only {

@@ -42,9 +42,9 @@ impl MirrorSetup {
             probe_plugins(settings, &mut tried).with_context(|| format!("mirror.{at}"))?;
             let dialer = Dialer::load(settings, None).with_context(|| format!("mirror.{at}"))?;
             let auth_pubkey = dialer.key.as_ref().map(|key| key.pubkey());
-            let authenticated_kinds = access::authenticated_kinds(&resolved.config).filter(|_| {
-                auth_pubkey.is_some() && settings.dir.is_down() && !resolved.extra.auth_republish
-            });
+            let authenticated_kinds =
+                access::authenticated_kinds(&resolved.config, &resolved.extra)
+                    .filter(|_| auth_pubkey.is_some() && settings.dir.is_down());
             let identity = MirrorIdentity {
                 table: resolved.raw_mirror_table(at),
                 auth_pubkey,

@@ -83,14 +83,12 @@ impl MirroredStore {
         let plugin = MirrorPlugin::of(mirror, Arc::clone(&core.inherited().policy_refusals));
         let is_bounded = upstream.uses_plugin() && core.role().is_relay();
         let authenticated_kinds = if core.role().is_relay() {
-            access::authenticated_kinds(core.config())
+            access::authenticated_kinds(core.config(), &core.app().extra)
         } else {
-            access::standalone_authenticated_kinds(core.config(), core.store())
+            access::standalone_authenticated_kinds(core.config(), &core.app().extra, core.store())
         };
         Self {
-            authenticated_kinds: authenticated_kinds
-                .filter(|_| !core.app().extra.auth_republish)
-                .map(Arc::new),
+            authenticated_kinds: authenticated_kinds.map(Arc::new),
             verifier: yields.then(|| Arc::new(Verifier::new(VERIFIER_KEYS_MAX))),
             down_plugin: mirror.down_plugin.clone(),
             plugin: plugin.map(Arc::new),
