@@ -50,8 +50,6 @@ pub struct BackupRun {
 impl BackupRun {
     /// Records that a backup of the store in `db` to `dir` has started.
     pub fn begin(db: &Path, dir: &Path) -> io::Result<Self> {
-        // Never create a data directory at a mistyped path.
-        db.metadata()?;
         create_private_dir(&db.join(DIR))?;
         let dir: PathBuf = absolute(dir)?.components().collect();
         let name = faster_hex::hex_string(&Sha256::digest(dir.as_os_str().as_bytes())[..8]);

@@ -19,9 +19,11 @@ use zeolite_store::{DATA_FILE, check_store};
 use super::catalog::{self, Copy, Label};
 use super::space::{Disk, copies_to_remove};
 use super::{Copied, copy_snapshot, open_source, write_copy};
+use crate::commands::store::ensure_exists;
 use crate::commands::{Exit, check, disk, output_dir, terminal};
 
 pub(super) fn run(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<Exit> {
+    ensure_exists(config)?;
     let lock = at_named_path(dir, || lock_dir(dir));
     // The run that holds the lock reports its own outcome.
     if let Err(TryLockError::WouldBlock) = lock {
@@ -37,9 +39,7 @@ pub(super) fn run(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<Ex
         Err(error) => Some(error),
     };
     let recorded = run.and_then(|run| run.finish(error.map(|error| format!("{error:#}"))));
-    if let Err(error) = recorded
-        && config.db.exists()
-    {
+    if let Err(error) = recorded {
         terminal::warn(format_args!("`status` will not know about this backup: {error}"));
     }
     rotated.map(|(_, exit)| exit)
