@@ -26,7 +26,7 @@ pub(crate) fn backup(args: &BackupArgs, config: &Config) -> anyhow::Result<Exit>
         return rotation::run(&args.out, keep.get(), config);
     }
     let source = open_source(config)?;
-    let label = Label::new(&source, &config.db, None);
+    let label = Label::new(&source, None);
     let copied = write_copy(&args.out, config, "backup", Some(&label), |dir| {
         copy_snapshot(source, &config.db, dir)
     })?;

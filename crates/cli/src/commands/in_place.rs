@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::advise;
-use zeolite_store::{Swap, check_store, finish_swap};
+use zeolite_store::{DATA_FILE, Swap, check_store, finish_swap};
 
 use super::{check, in_use, terminal};
 
@@ -72,4 +72,10 @@ fn report_old_store(old: &Path) {
         "The old store is in {}. Once the relay works, free its disk space with:\n  rm -r {old:?}",
         old.display()
     ));
+    if let Ok(target) = std::fs::read_link(old.join(DATA_FILE)) {
+        terminal::warn(format_args!(
+            "the old {DATA_FILE} was a link to {}, which is no longer used; the new one is a file",
+            target.display()
+        ));
+    }
 }

@@ -13,7 +13,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use zeolite_proto::Seq;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::restore::{Relation, StateFiles};
+use zeolite_relay::data_dir::restore::{BackupAge, Relation, StateFiles};
 use zeolite_relay::data_dir::{self, FilesCopy, store_options};
 use zeolite_relay::upkeep::retention::settle_arrivals;
 use zeolite_relay::upkeep::retention::size_limit::format_size;
@@ -21,9 +21,11 @@ use zeolite_store::{DATA_FILE, Durability, Options, RepairSource, Store, Swap, W
 
 use self::source::Backup;
 use self::summary::{Base, Summary};
-use super::backup::catalog::{self, Label};
 use super::{Exit, disk, eviction_notice, in_place, in_use, repair, terminal};
 use crate::args::RestoreArgs;
+
+/// The disk space that even the smallest store keeps in reserve.
+const RESERVE_BYTES_MIN: u64 = 2 << 20;
 
 const UNCHANGED: &str = "the restore failed, and nothing was changed";
 
@@ -38,13 +40,18 @@ pub(crate) fn run(args: &RestoreArgs, config: &Config) -> anyhow::Result<Exit> {
         .and_then(|current| current.id());
     in_place::ensure_no_foreign_tables(config)?;
     let backup = Backup::open(&args.backup, current_id, config)?;
+    check_is_data_dir(&config.db, &backup.path)?;
     let swap = in_place::begin(config)?;
     let summary = build(&backup, &swap, config)
         .and_then(|summary| in_place::verify(&swap).map(|()| summary))
         .map_err(|error| {
             let bytes = backup.data_file.metadata().map_or(0, |file| file.len());
-            repair::explain_disk_full(error, &config.db, bytes.max(repair::data_file_bytes(config)))
-                .context(UNCHANGED)
+            repair::explain_disk_full(
+                error,
+                &config.db,
+                bytes + repair::data_file_bytes(config) + RESERVE_BYTES_MIN,
+            )
+            .context(UNCHANGED)
         })?;
     let (from, db) = (backup.path.display(), config.db.display());
     summary.print();
@@ -61,18 +68,39 @@ fn has_data_file(db: &Path) -> bool {
     db.join(DATA_FILE).metadata().is_ok_and(|file| file.len() > 0)
 }
 
+/// Fails if `db` has files but has never held a store, since it is then probably a mistake.
+fn check_is_data_dir(db: &Path, backup: &Path) -> anyhow::Result<()> {
+    let signs = [DATA_FILE, "lock.mdb", "zeolite.lock"];
+    if signs.iter().any(|name| db.join(name).exists())
+        || data_dir::sign_of_lost_events(db).is_some()
+    {
+        return Ok(());
+    }
+    let backup = std::path::absolute(backup)?;
+    for entry in std::fs::read_dir(db).into_iter().flatten() {
+        let path = std::path::absolute(entry?.path())?;
+        let is_config = path.extension().is_some_and(|extension| extension == "toml");
+        ensure!(
+            is_config || path.ends_with("lost+found") || backup.starts_with(&path),
+            "{} is not empty, and holds no store; pass the same --config or --db as the relay, or \
+             name a new directory",
+            db.display()
+        );
+    }
+    Ok(())
+}
+
 /// Builds the restored store in the staging directory.
 fn build(backup: &Backup, swap: &Swap, config: &Config) -> anyhow::Result<Summary> {
     let staging = &swap.staging_dir();
     let current = has_data_file(&config.db).then(|| swap.old_store());
     let current = current.transpose().map_err(repair::explain_error)?;
     let current = current.as_ref();
-    let files = StateFiles::stage(&backup.path, &config.db, staging)?;
+    let made_at = backup.label.as_ref().map(|label| label.made_at);
+    let age = BackupAge::new(made_at, backup.store.last_seq().unwrap_or(Seq::ZERO).0);
+    let files = StateFiles::stage(&backup.path, age, &config.db, staging)?;
     let relation = relation(backup, current, &files, &config.db);
     let policy = files.merge(relation)?;
-    if relation != Relation::Same {
-        backup.label.clone().unwrap_or_default().write(staging)?;
-    }
 
     let base = current.filter(|current| relation == Relation::Same && current.id().is_some());
     check_space(backup, base, staging)?;
@@ -100,6 +128,12 @@ fn build(backup: &Backup, swap: &Swap, config: &Config) -> anyhow::Result<Summar
 
     let mut warnings = Vec::new();
     warnings.extend(has_lost_events(&base, backup).then(|| UNREADABLE_WARNING.to_owned()));
+    warnings.extend(files.unreadable_files().iter().map(|name| {
+        format!(
+            "the store's {name} is corrupt, so the backup's is used. Redo any bans and removals \
+             that were made since; the relay's log lists them"
+        )
+    }));
     let refusal = files.restrict(config, &store, &backup.store, current)?;
     warnings.extend(refusal.map(|why| format!("the relay will not start yet: {why}")));
     warnings.extend(eviction_notice::over_limit(config, &store)?);
@@ -135,15 +169,7 @@ fn relation(
     }
     let last_seq = current.and_then(RepairSource::last_seq);
     let has_later_events = last_seq.is_some_and(|seq| backup.store.last_seq() > Some(seq));
-    let is_from_elsewhere = |label: &Label| !label.is_ancestor_of(catalog::read_label(db).as_ref());
-    if has_later_events
-        || files.is_backup_ahead()
-        || backup.label.as_ref().is_some_and(is_from_elsewhere)
-    {
-        Relation::Behind
-    } else {
-        Relation::Same
-    }
+    if has_later_events || files.is_backup_ahead() { Relation::Behind } else { Relation::Same }
 }
 
 /// Fails early if even the smallest possible result will not fit.

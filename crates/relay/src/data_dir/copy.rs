@@ -30,7 +30,7 @@ pub(super) const MIRRORS_DIR: &str = "mirrors";
 pub(super) const PUBLIC_IDS_FILE: &str = "public-ids.txt";
 
 /// The state that belongs to one store, and moves with it when a new store takes its place.
-pub(super) const OWN_FILES: [&str; 11] = [
+pub(super) const OWN_FILES: [&str; 12] = [
     policy::FILE,
     invitations::FILE,
     backup_copies::DIR,
@@ -40,6 +40,7 @@ pub(super) const OWN_FILES: [&str; 11] = [
     EVICTION_FILE,
     non_member_file::FILE,
     PUBLIC_IDS_FILE,
+    super::restore::origin::FILE,
     "cluster-tombstones.jsonl",
     "cluster-removals.jsonl",
 ];

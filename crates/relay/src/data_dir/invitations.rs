@@ -106,6 +106,7 @@ impl LedgerGuard<'_> {
 }
 
 /// The invitations, joins and leaves that are saved in a data directory.
+#[derive(Default)]
 pub(super) struct SavedLedger {
     ledger: Ledger,
     changes: Vec<Change>,

@@ -10,24 +10,31 @@
 //! | the operator's own files | the current store, or else the backup |
 
 mod backup_files;
+mod members;
+pub(super) mod origin;
 
 use std::collections::HashSet;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use serde_json::Value;
 use zeolite_policy::{Moderation, Policy, Rules};
 use zeolite_proto::Seq;
 use zeolite_store::{RepairSource, Store};
 
+use self::members::Members;
+pub use self::members::check_members;
+pub use self::origin::BackupAge;
+use self::origin::Origin;
 use super::copy::{CONSUMERS_DIR, MIRRORS_DIR, PUBLIC_IDS_FILE};
-use super::invitations::SavedLedger;
 use super::policy::{PolicyState, SavedModeration};
 use super::{
-    EVICTION_FILE, FilesCopy, access, backup_copies, non_member_file, read_file, relay_key,
-    replace_file,
+    EVICTION_FILE, FilesCopy, access, backup_copies, invitations, non_member_file, read_file,
+    relay_key, replace_file,
 };
 use crate::config::Config;
+use crate::system::random_bytes;
 
 /// How the current store relates to the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,39 +55,37 @@ pub struct StateFiles {
     staging: PathBuf,
     backup: Members,
     current: Members,
-}
-
-struct Members {
-    moderation: Option<SavedModeration>,
-    ledger: SavedLedger,
-    relay_key: Option<String>,
-}
-
-impl Members {
-    fn read(dir: &Path) -> anyhow::Result<Self> {
-        Ok(Self {
-            moderation: SavedModeration::read(dir)?,
-            ledger: SavedLedger::read(dir)?,
-            relay_key: relay_key::read(dir).ok().flatten().map(|key| key.to_hex()),
-        })
-    }
+    backup_age: BackupAge,
+    backup_origin: Option<Origin>,
+    current_origin: Option<Origin>,
 }
 
 impl StateFiles {
     /// Copies the backup's files to `staging`, and reads the members of both stores.
-    pub fn stage(backup: &Path, db: &Path, staging: &Path) -> anyhow::Result<Self> {
+    pub fn stage(backup: &Path, age: BackupAge, db: &Path, staging: &Path) -> anyhow::Result<Self> {
         backup_files::copy(backup, db, staging)?;
-        // Name the backup in errors, since the staging directory will be gone.
-        let in_backup = |error: anyhow::Error| {
-            let text = format!("{error:#}");
-            anyhow::anyhow!(text.replace(&*staging.to_string_lossy(), &backup.to_string_lossy()))
-        };
+        let in_backup = Members::read(staging);
+        ensure!(
+            in_backup.lost.is_empty(),
+            "the backup {} is corrupt: {} cannot be read. Name another backup, or remove that from a \
+             copy of this one",
+            backup.display(),
+            in_backup.lost.join(" and ")
+        );
         Ok(Self {
-            backup: Members::read(staging).map_err(in_backup)?,
-            current: Members::read(db).context("cannot read the store's members and bans")?,
+            backup: in_backup,
+            current: Members::read(db),
+            backup_age: age,
+            backup_origin: Origin::read(staging),
+            current_origin: Origin::read(db),
             db: db.into(),
             staging: staging.into(),
         })
+    }
+
+    /// The current store's files of members, bans or its key that are corrupt, and are ignored.
+    pub fn unreadable_files(&self) -> &[&str] {
+        &self.current.lost
     }
 
     /// Whether both stores have a relay key, and the keys differ.
@@ -91,6 +96,11 @@ impl StateFiles {
 
     /// Whether the current store lacks something that it would have if the backup was made from it.
     pub fn is_backup_ahead(&self) -> bool {
+        let branch = |origin: &Option<Origin>| origin.as_ref().map(|origin| origin.branch);
+        if branch(&self.backup_origin) != branch(&self.current_origin) {
+            let is_ancestor = |origin: &Origin| self.backup_age.is_no_later_than(origin.backup);
+            return !self.current_origin.as_ref().is_some_and(is_ancestor);
+        }
         // Releases without spare copies did not record who was removed from the allowlist.
         let records_removals = self.staging.join(backup_copies::DIR).exists();
         let has_unknown_decisions = match (&self.backup.moderation, &self.current.moderation) {
@@ -109,10 +119,19 @@ impl StateFiles {
 
     /// Writes the combined members, bans and key to the staging directory, and returns them.
     pub fn merge(&self, relation: Relation) -> anyhow::Result<Policy> {
-        if let Some(moderation) = self.merged_moderation(relation) {
+        if let Some(moderation) = self.merged_moderation(relation)? {
             moderation.write(&self.staging)?;
         }
+        // Write the ledger anew, since one of the backup's two copies may be corrupt.
+        for dir in [self.staging.clone(), self.staging.join(backup_copies::DIR)] {
+            remove_if_present(&dir.join(invitations::FILE))?;
+        }
+        self.backup.ledger.add_to(&self.staging)?;
         self.current.ledger.add_to(&self.staging)?;
+        match self.origin_of_result(relation) {
+            Some(origin) => origin.write(&self.staging)?,
+            None => remove_if_present(&self.staging.join(origin::FILE))?,
+        }
         if let Some(key) = &self.current.relay_key
             && (relation == Relation::Same || self.backup.relay_key.is_none())
         {
@@ -124,26 +143,40 @@ impl StateFiles {
         Ok(Policy::clone(&PolicyState::open(Rules::default(), &self.staging)?.current()))
     }
 
-    fn merged_moderation(&self, relation: Relation) -> Option<SavedModeration> {
-        let (backup, current) = (&self.backup.moderation, &self.current.moderation);
-        let Some((backup, current)) = backup.as_ref().zip(current.as_ref()) else {
-            return current.clone();
+    fn merged_moderation(&self, relation: Relation) -> anyhow::Result<Option<SavedModeration>> {
+        let (Some(backup), Some(current)) = (&self.backup.moderation, &self.current.moderation)
+        else {
+            return Ok(self.current.moderation.clone().or_else(|| self.backup.moderation.clone()));
         };
-        let (mut from_backup, mut from_current) = (backup.clone(), current.clone());
-        match relation {
-            Relation::Same => return Some(from_current),
-            Relation::Behind => from_current.apply_removals_of(backup),
-            Relation::Other => {}
+        if relation == Relation::Same {
+            return Ok(Some(current.clone()));
         }
-        from_backup.apply_removals_of(current);
-        Some(from_backup.union(from_current))
+        // A three-way merge, if it is known what the two stores had in common.
+        let origin = self.current_origin.as_ref().or(self.backup_origin.as_ref());
+        let base = origin.filter(|_| relation == Relation::Behind).map(|origin| &origin.moderation);
+        let from_backup = backup.without_removals_of(current, base)?;
+        let from_current = match relation {
+            Relation::Behind => current.without_removals_of(backup, base)?,
+            _ => current.clone(),
+        };
+        Ok(Some(from_backup.union(from_current)))
+    }
+
+    fn origin_of_result(&self, relation: Relation) -> Option<Origin> {
+        let branch = match (relation, &self.current_origin) {
+            (Relation::Same, origin) => return origin.clone(),
+            (Relation::Behind, Some(origin)) => origin.branch,
+            _ => u64::from_ne_bytes(random_bytes()),
+        };
+        let moderation = self.backup.moderation.as_ref().map_or(Value::Null, |it| it.to_value());
+        Some(Origin { branch, backup: self.backup_age, moderation })
     }
 
     /// Appends the current store's lines that the backup's file lacks. Both start with a header.
-    fn merge_lines(&self, name: &str) -> std::io::Result<()> {
+    fn merge_lines(&self, name: &str) -> io::Result<()> {
         let read = |dir: &Path| match fs::read(dir.join(name)) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(String::new()),
-            bytes => Ok::<_, std::io::Error>(String::from_utf8_lossy(&bytes?).into_owned()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+            bytes => Ok::<_, io::Error>(String::from_utf8_lossy(&bytes?).into_owned()),
         };
         let (backup, current) = (read(&self.staging)?, read(&self.db)?);
         if current.is_empty() {
@@ -158,29 +191,18 @@ impl StateFiles {
     /// For a restored store that continues the current one's log, whose `Seq` numbers are the same
     /// up to `same_through`.
     pub fn keep_current_positions(&self, same_through: Seq) -> anyhow::Result<()> {
-        self.remove_dir(CONSUMERS_DIR)?;
+        remove_if_present(&self.staging.join(CONSUMERS_DIR))?;
         FilesCopy::for_repair(&self.db, same_through)?.write_cursors(&self.staging)?;
         match read_file(&self.db, EVICTION_FILE) {
             Ok(Some(state)) => replace_file(&self.staging, EVICTION_FILE, &state)?,
-            _ if self.staging.join(EVICTION_FILE).exists() => {
-                fs::remove_file(self.staging.join(EVICTION_FILE))?;
-            }
-            _ => {}
+            _ => remove_if_present(&self.staging.join(EVICTION_FILE))?,
         }
         Ok(())
     }
 
     /// Makes the mirrors read their upstreams again.
     pub fn discard_sync_state(&self) -> anyhow::Result<()> {
-        self.remove_dir(MIRRORS_DIR)
-    }
-
-    fn remove_dir(&self, name: &str) -> anyhow::Result<()> {
-        let path = self.staging.join(name);
-        if path.exists() {
-            fs::remove_dir_all(path)?;
-        }
-        Ok(())
+        Ok(remove_if_present(&self.staging.join(MIRRORS_DIR))?)
     }
 
     /// Gives the `restored` store the restrictions of both stores and of `config`. Returns the
@@ -200,5 +222,13 @@ impl StateFiles {
             }
             checked => checked.map(|()| None),
         }
+    }
+}
+
+fn remove_if_present(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(entry) if entry.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(_) => Ok(()),
     }
 }

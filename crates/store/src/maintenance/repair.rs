@@ -28,6 +28,7 @@ use crate::tables::data_file::{DATA_FILE, DataFile};
 use crate::tables::env::WriterLock;
 use crate::tables::keys::FIVE_BYTES_MAX;
 use crate::tables::map_size::{self, MapUse};
+use crate::tables::meta::{INDEXED_THROUGH, LAST_SEQ};
 use crate::write::admitter::Admitter;
 use crate::write::backlog::Removal;
 use crate::write::committer::Committer;
@@ -145,6 +146,9 @@ impl RepairSource {
         let knows_removals = search_lost_events(source, &mut log, &mut |event| found.push(event))?;
         found.insert()?;
         found.writer.flush()?;
+        if let Some(last_seq) = self.last_seq().filter(|seq| seq.0 <= FIVE_BYTES_MAX / 2) {
+            raise_last_seq(&store, last_seq)?;
+        }
 
         let count = |kept: u64, tables: &[&str]| RepairCount {
             kept,
@@ -179,6 +183,21 @@ fn search_lost_events(
             Ok(source.is_current && removed.found_all_events && knows_free_pages)
         }
     }
+}
+
+/// Keeps the new store from reusing the seqs of removed events at the end of the old log, so that
+/// it never seems older than a backup. No event may be written before the store is reopened.
+fn raise_last_seq(store: &Store, last_seq: Seq) -> Result<(), ReadError> {
+    if last_seq <= store.last_seq() {
+        return Ok(());
+    }
+    let (env, meta) = (&store.0.env, store.0.tables.meta);
+    let mut txn = env.write_txn()?;
+    for name in [LAST_SEQ, INDEXED_THROUGH] {
+        meta.put(&mut txn, name.as_bytes(), &last_seq.0.to_be_bytes())?;
+    }
+    txn.commit()?;
+    Ok(env.force_sync()?)
 }
 
 fn count_tombstones(store: &Store) -> Result<u64, ReadError> {

@@ -23,6 +23,7 @@ use crate::system::{create_private_dir, private_file};
 use crate::tables::env::{DATA_FILE, WriterLock};
 
 const STAGING_DIR: &str = "swap-unfinished";
+const INTERIM_DIR: &str = "created-during-swap";
 const JOURNAL: &str = "swap-journal";
 const JOURNAL_HEADER: &str = "zeolite swap 1";
 
@@ -153,14 +154,20 @@ fn redo(dir: &Path, journal: &str) -> io::Result<Option<PathBuf>> {
         let mut entries = fs::read_dir(&staging)?.collect::<io::Result<Vec<_>>>()?;
         entries.sort_by_key(|entry| entry.file_name() == DATA_FILE);
         for entry in entries {
-            fs::rename(entry.path(), dir.join(entry.file_name()))?;
+            let target = dir.join(entry.file_name());
+            // An earlier release ignores the journal, and may have started a new store meanwhile.
+            if exists(&target) {
+                create_private_dir(&old.join(INTERIM_DIR))?;
+                fs::rename(&target, old.join(INTERIM_DIR).join(entry.file_name()))?;
+            }
+            fs::rename(entry.path(), target)?;
         }
         fs::remove_dir(&staging)?;
     }
     sync_dir(dir)?;
     fs::remove_file(dir.join(JOURNAL))?;
     sync_dir(dir)?;
-    Ok((!retired.is_empty()).then_some(old))
+    Ok(exists(&old).then_some(old))
 }
 
 /// Returns the name of the old store's directory, and the entries to move there.

@@ -25,8 +25,8 @@ const SCRIPT_PREFIX: &str = "daily-";
 /// The UTC time in a copy's name. The cron script uses the same format, so the dates sort as strings.
 const DATE_FORMAT: &str = "%Y-%m-%dT%H%M%S%.3f";
 
-/// The contents of a copy's `backup.json`. A store that began as a restored copy keeps its label.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The contents of a copy's `backup.json`.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::commands) struct Label {
     /// The [`store_hash`] of the original. `None` if corruption made its id unreadable.
     pub(in crate::commands) store: Option<String>,
@@ -34,8 +34,6 @@ pub(in crate::commands) struct Label {
     pub(in crate::commands) made_at: u64,
     /// For `--keep`, the copy's position in its directory, which a wrong clock cannot change.
     pub(in crate::commands) serial: Option<u64>,
-    /// The `made_at` of the original's own label, if it had one.
-    origin: Option<u64>,
 }
 
 /// A copy in a backup directory. It has not been verified.
@@ -46,29 +44,16 @@ pub(in crate::commands) struct Copy {
 }
 
 impl Label {
-    pub(super) fn new(source: &CopySource, db: &Path, serial: Option<u64>) -> Self {
+    pub(super) fn new(source: &CopySource, serial: Option<u64>) -> Self {
         let made_at = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
         let id = as_owner(|| source.id());
-        let origin = as_owner(|| read_label(db)).map(|label| label.made_at);
-        Self { store: id.map(store_hash), made_at, serial, origin }
+        Self { store: id.map(store_hash), made_at, serial }
     }
 
-    /// Whether this copy is in the past of a store with the same id and the label `of_store`: it was
-    /// made from that store, or no later than the copy that the store began as.
-    pub(in crate::commands) fn is_ancestor_of(&self, of_store: Option<&Self>) -> bool {
-        let began_at = of_store.map(|label| label.made_at);
-        self.origin == began_at || Some(self.made_at) <= began_at
-    }
-
-    pub(in crate::commands) fn write(&self, dir: &Path) -> io::Result<()> {
-        let Self { store, made_at, serial, origin } = self;
-        let json = json!({
-            "version": LABEL_VERSION,
-            "store": store,
-            "made_at": made_at,
-            "serial": serial,
-            "origin": origin,
-        });
+    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
+        let Self { store, made_at, serial } = self;
+        let json =
+            json!({"version": LABEL_VERSION, "store": store, "made_at": made_at, "serial": serial});
         let path = dir.join(LABEL_FILE);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(json.to_string().as_bytes())?;
@@ -102,7 +87,6 @@ pub(in crate::commands) fn read_label(dir: &Path) -> Option<Label> {
         store: json["store"].as_str().map(str::to_owned),
         made_at: json["made_at"].as_u64()?,
         serial: json["serial"].as_u64(),
-        origin: json["origin"].as_u64(),
     };
     (json["version"] == LABEL_VERSION).then_some(label)
 }

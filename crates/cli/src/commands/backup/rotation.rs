@@ -13,6 +13,7 @@ use indicatif::HumanBytes;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::REPAIR_ADVICE;
 use zeolite_relay::data_dir::backup_status::BackupRun;
+use zeolite_relay::data_dir::restore::check_members;
 use zeolite_relay::system::identity::at_named_path;
 use zeolite_store::{DATA_FILE, check_store};
 
@@ -59,7 +60,7 @@ fn rotate(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<(Copied, E
         dir.display()
     );
     let last_serial = catalog::list(dir)?.iter().filter_map(Copy::serial).max().unwrap_or(0);
-    let label = Label::new(&open_source(config)?, &config.db, Some(last_serial.saturating_add(1)));
+    let label = Label::new(&open_source(config)?, Some(last_serial.saturating_add(1)));
     let store = label.store.as_deref();
     let store = store.with_context(|| format!("{}: {REPAIR_ADVICE}", config.db.display()))?;
     // Machines that share a network file system may not see each other's lock.
@@ -119,6 +120,11 @@ impl Rotation<'_> {
             )?;
             Ok(bytes)
         })?;
+        if let Err(error) = check_members(&self.scratch) {
+            self.remove_scratch()?;
+            let db = config.db.display();
+            bail!("the new copy was discarded, because {error}; repair that file in {db}");
+        }
         let path = catalog::new_path(self.dir, label.made_at)?;
         self.rename(&self.scratch, &path)?;
         Ok((path, copied))

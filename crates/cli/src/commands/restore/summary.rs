@@ -56,7 +56,13 @@ impl Summary {
                  corruption.",
             );
         }
-        if banned > 0 {
+        if matches!(self.base, Base::Backup { .. }) && merged.unwanted > 0 {
+            terminal::say(format_args!(
+                "Only the old store has {} of the banned events. If a ban was a mistake, lift it, \
+                 and then restore the old store's directory too.",
+                merged.unwanted
+            ));
+        } else if banned > 0 {
             terminal::say("If a ban was a mistake, lift it, and then restore the backup again.");
         }
         self.notes.iter().for_each(terminal::say);

@@ -31,6 +31,7 @@ fn anything_but_a_backup_is_rejected() {
     }
     assert_fails(&dir, "restore backup --db backup/inside", "is or contains the store");
     assert_fails(&dir, "restore empty --db new", "is not a backup");
+    assert_fails(&dir, "restore backup --db .", "holds no store");
 }
 
 #[test]

@@ -120,7 +120,7 @@ fn store_that_kept_only_its_data_file_regains_the_members() {
     assert_eq!(club.relay_key(), relay_key);
 }
 
-/// No event arrives between the two backups, so only their labels show which store is newer.
+/// No event arrives between the two backups, so only their dates show which store is newer.
 #[test]
 fn second_backup_of_a_move_brings_the_later_bans_and_removals() {
     let dir = test_dir();
@@ -191,16 +191,73 @@ fn stricter_privacy_applies_whichever_store_has_it() {
 }
 
 #[test]
-fn unreadable_ban_file_fails_the_restore_and_is_named() {
-    for db in ["backup", "db"] {
+fn corrupt_member_files_are_replaced_by_their_spare_copies() {
+    let dir = test_dir();
+    back_up_club(&dir);
+    Club::start(&dir, "db").admin("banpubkey", 1).invite(4);
+    for file in ["db/moderation.json", "db/members.jsonl", "backup/members.jsonl"] {
+        dir.write(file, "{\n");
+    }
+    dir.ok("restore backup --db db");
+    let club = Club::start(&dir, "db");
+    assert_eq!((club.members(), club.banned()), (vec![0, 2, 4], vec![1, 3]));
+}
+
+#[test]
+fn lost_ban_file_is_an_error_in_a_backup_and_a_warning_in_the_store() {
+    for (db, code) in [("backup", 1), ("db", 3)] {
         let dir = test_dir();
         back_up_club(&dir);
-        dir.write(&format!("{db}/moderation.json"), "{");
-        let failed = dir.run("restore backup --db db");
-        let expected = format!("{db}/moderation.json cannot be read");
-        assert!(failed.code == 1 && failed.stderr.contains(&expected), "{failed:?}");
-        fs::remove_file(dir.path(db).join("moderation.json")).unwrap();
-        dir.ok("restore backup --db db");
+        for file in ["moderation.json", "spare/moderation.json"] {
+            dir.write(&format!("{db}/{file}"), "{");
+        }
+        let pruning = dir.run(&format!("backup copies --keep 1 --db {db}"));
+        for (ran, code) in [(pruning, 1), (dir.run("restore backup --db db"), code)] {
+            assert!(ran.code == code && ran.stderr.contains("moderation.json"), "{ran:?}");
+        }
         assert_eq!(Club::start(&dir, "db").banned(), [3]);
+    }
+}
+
+#[test]
+fn lifted_ban_stays_lifted_after_the_store_is_rebuilt() {
+    let dir = test_dir();
+    back_up_club(&dir);
+    dir.ok("restore backup --db moved");
+    import(&dir, "moved", &notes(0, 0..50));
+    dir.ok("backup later --db moved");
+    Club::start(&dir, "moved").admin("unbanpubkey", 3);
+    dir.ok("delete --all --db moved {}");
+    dir.ok("repair --in-place --db moved");
+    dir.ok("compact compacted --db moved");
+    for backup in ["backup", "later"] {
+        dir.ok(&format!("restore {backup} --db compacted"));
+        assert_eq!(Club::start(&dir, "compacted").banned(), [0; 0], "{backup}");
+    }
+}
+
+/// Removing the labels makes the backups look like those of earlier releases.
+#[test]
+fn copies_that_went_their_own_ways_keep_the_changes_of_both() {
+    for (source, has_labels) in [("db", true), ("db", false), ("sibling", true)] {
+        let dir = test_dir();
+        let back_up = |club: &Club<'_>, name: &str| {
+            club.back_up(name);
+            if !has_labels {
+                fs::remove_file(dir.path(name).join("backup.json")).unwrap();
+            }
+        };
+        back_up_club(&dir);
+        back_up(Club::start(&dir, "db").admin("unallowpubkey", 1).admin("banpubkey", 6), "first");
+        for db in ["new", "sibling"] {
+            dir.ok(&format!("restore first --db {db}"));
+        }
+        Club::start(&dir, "new").admin("unbanpubkey", 6).admin("allowpubkey", 4).members();
+        let club = Club::start(&dir, source);
+        club.admin("allowpubkey", 1).admin("unbanpubkey", 3).admin("banpubkey", 5);
+        back_up(club.admin("unallowpubkey", 0), "last");
+        dir.ok("restore last --db new");
+        let club = Club::start(&dir, "new");
+        assert_eq!((club.members(), club.banned()), (vec![1, 2, 4], vec![5]), "{source}");
     }
 }

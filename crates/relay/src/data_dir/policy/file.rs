@@ -180,7 +180,9 @@ fn read(dir: &Path) -> anyhow::Result<Option<Moderation>> {
     Ok(Some(Moderation::from_json(json.trim_start_matches('\u{feff}'))?))
 }
 
-fn read_backup(dir: &Path) -> anyhow::Result<Option<(Moderation, BTreeSet<AsString<PubKey>>)>> {
+pub(super) fn read_backup(
+    dir: &Path,
+) -> anyhow::Result<Option<(Moderation, BTreeSet<AsString<PubKey>>)>> {
     let spare_dir = dir.join(backup_copies::DIR);
     if !spare_dir.is_dir() {
         return Ok(None);

@@ -1,13 +1,14 @@
 //! Combines the bans, allowlists and other admin decisions of a backup and a store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 
-use serde_json::json;
-use zeolite_policy::{Moderation, manage};
+use anyhow::Context;
+use serde_json::Value;
+use zeolite_policy::Moderation;
 use zeolite_proto::PubKey;
 
-use super::file::ModerationFile;
+use super::file::{ModerationFile, read_backup};
 
 /// The contents of a directory's `moderation.json` and its spare copy.
 #[derive(Clone)]
@@ -25,6 +26,12 @@ impl SavedModeration {
         Ok(file.into_removed_keys(&moderation).map(|removed| Self { moderation, removed }))
     }
 
+    /// Reads only the spare copy, which must exist.
+    pub(in crate::data_dir) fn read_spare(dir: &Path) -> anyhow::Result<Option<Self>> {
+        let (moderation, removed) = read_backup(dir)?.context("there is no spare copy")?;
+        Ok(Some(Self { moderation, removed: removed.into_iter().map(|key| key.0).collect() }))
+    }
+
     pub(in crate::data_dir) fn write(&self, dir: &Path) -> anyhow::Result<()> {
         Ok(ModerationFile::create(dir, &self.moderation, &self.removed)?)
     }
@@ -38,12 +45,29 @@ impl SavedModeration {
         })
     }
 
-    /// Takes the keys that `other` has removed off the allowlist.
-    pub(in crate::data_dir) fn apply_removals_of(&mut self, other: &Self) {
-        for key in &other.removed {
-            let request = json!({"method": "unallowpubkey", "params": [key.to_string()]});
-            manage(&mut self.moderation, request.to_string().as_bytes()).expect("it is valid");
+    pub(in crate::data_dir) fn to_value(&self) -> Value {
+        serde_json::from_str(&self.moderation.to_json()).expect("it is JSON")
+    }
+
+    /// Drops the entries that `other` has removed since both were equal to `base`. Without a base,
+    /// only the removals from the allowlist are known.
+    pub(in crate::data_dir) fn without_removals_of(
+        &self,
+        other: &Self,
+        base: Option<&Value>,
+    ) -> anyhow::Result<Self> {
+        let mut fields = self.to_value();
+        match base {
+            Some(base) => drop_removed(&mut fields, base, &other.to_value()),
+            None => {
+                let key = |entry: &Value| entry["what"].as_str()?.parse().ok();
+                if let Some(entries) = fields["allowed_pubkeys"].as_array_mut() {
+                    entries.retain(|it| key(it).is_none_or(|key| !other.removed.contains(&key)));
+                }
+            }
         }
+        let moderation = Moderation::from_json(&fields.to_string())?;
+        Ok(Self { moderation, removed: self.removed.clone() })
     }
 
     /// Adds the entries of `other`, as a cluster node would. A ban wins over an allowlist entry,
@@ -63,5 +87,22 @@ impl SavedModeration {
         self.removed.extend(other.removed);
         self.removed.retain(|key| !self.moderation.is_allowed(key));
         self
+    }
+}
+
+/// Drops the list entries and other values of `base` from `own`, if `other` no longer has them.
+fn drop_removed(own: &mut Value, base: &Value, other: &Value) {
+    match own {
+        Value::Array(entries) => {
+            let [base, other] = [base, other]
+                .map(|list| list.as_array().into_iter().flatten().collect::<HashSet<&Value>>());
+            entries.retain(|entry| !base.contains(entry) || other.contains(entry));
+        }
+        Value::Object(fields) => fields.retain(|name, value| {
+            let is_removed = !value.is_array() && *value == base[name] && *value != other[name];
+            drop_removed(value, &base[name], &other[name]);
+            !is_removed
+        }),
+        _ => {}
     }
 }

@@ -1,7 +1,7 @@
 //! Copies a backup's files, except its events, into the staging directory of a restore.
 //!
 //! Root may read the backup as itself, while the store's owner chose the names of its entries. So
-//! symbolic links are recreated, and never followed.
+//! symbolic links are never followed. They are recreated, except where the restore would read them.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -21,9 +21,10 @@ pub(super) fn copy(backup: &Path, db: &Path, staging: &Path) -> anyhow::Result<(
         for name in list(backup).with_context(|| format!("cannot read {}", backup.display()))? {
             let mut own = OWN_FILES.iter().chain(&[MIRRORS_DIR, CONSUMERS_DIR]);
             let is_in_db = as_owner(|| db.join(&name).symlink_metadata().is_ok());
-            if own.any(|own| name == *own) || !(is_skipped(&name) || is_in_db) {
+            let is_own = own.any(|own| name == *own);
+            if is_own || !(is_skipped(&name) || is_in_db) {
                 let from = backup.join(&name);
-                copy_entry(&from, &staging.join(&name))
+                copy_entry(&from, &staging.join(&name), is_own)
                     .with_context(|| format!("cannot copy {}", from.display()))?;
             }
         }
@@ -31,18 +32,20 @@ pub(super) fn copy(backup: &Path, db: &Path, staging: &Path) -> anyhow::Result<(
     })
 }
 
-fn copy_entry(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_entry(from: &Path, to: &Path, is_own: bool) -> io::Result<()> {
     let entry = from.symlink_metadata()?;
     if entry.is_file() {
         let mut file = File::open(from)?;
         as_owner(|| write_private(&mut file, to, entry.permissions().mode()))
+    } else if entry.is_symlink() && is_own {
+        Err(io::Error::other("it is a symbolic link; replace it with the file that it points to"))
     } else if entry.is_symlink() {
         let target = fs::read_link(from)?;
         as_owner(|| symlink(target, to))
     } else if entry.is_dir() && !from.join(DATA_FILE).exists() {
         as_owner(|| create_private_dir(to))?;
         for name in list(from)? {
-            copy_entry(&from.join(&name), &to.join(&name))?;
+            copy_entry(&from.join(&name), &to.join(&name), is_own)?;
         }
         as_owner(|| File::open(to))?.sync_all()
     } else {

@@ -66,6 +66,19 @@ fn swap_killed_after_any_rename_is_finished() {
 }
 
 #[test]
+fn store_that_was_created_during_a_swap_is_kept() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    staged(dir).write_journal("old", &[]).unwrap();
+    fs::create_dir(dir.join("old")).unwrap();
+    fs::rename(dir.join(DATA_FILE), dir.join("old/data.mdb")).unwrap();
+    fs::write(dir.join(DATA_FILE), "interim").unwrap();
+    finish_swap(dir).unwrap();
+    let names = [DATA_FILE, "old/data.mdb", "old/created-during-swap/data.mdb"];
+    assert_eq!(names.map(|name| files(dir)[name].clone()), ["new", "old", "interim"]);
+}
+
+#[test]
 fn next_writer_discards_an_uncommitted_store() {
     let dir = tempfile::tempdir().unwrap();
     let staging = dir.path().join(STAGING_DIR);
