@@ -20,7 +20,9 @@ fn populated_store(groups: &[(u64, u64)]) -> TestDir {
         }
     }
     dir.write_lines("notes.ndjson", &notes);
-    dir.ok(&format!("import notes.ndjson {LIMITS} --db store"));
+    let imported = dir.run(&format!("import notes.ndjson {LIMITS} --db store"));
+    let code = if notes.len() * 10_000 > 1 << 20 { 3 } else { 0 };
+    assert_eq!((imported.code, imported.count("stored")), (code, notes.len() as u64));
     dir
 }
 
