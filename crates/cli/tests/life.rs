@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 16] = [
+const REGRESSION_SEEDS: [u64; 17] = [
     39_555_266,
     567_281_215,
     1_181_447_536,
@@ -20,6 +20,7 @@ const REGRESSION_SEEDS: [u64; 16] = [
     3_957_771_798,
     4_823_235_003,
     5_157_182_127,
+    6_293_872_952,
 ];
 
 fn seeds() -> impl Iterator<Item = u64> {

@@ -101,6 +101,14 @@ fn recent_events_that_start_the_eviction_exit_with_3() {
 }
 
 #[test]
+fn repeated_import_still_reports_the_eviction_that_it_will_start() {
+    let site = Site::new(SMALL_LIMIT, false);
+    assert_eq!(site.import(&notes(60, 10 * DAY), "").code, 0);
+    let recent = notes(40, DAY);
+    assert_eq!([(); 2].map(|()| site.import(&recent, "").code), [3, 3]);
+}
+
+#[test]
 fn full_store_accepts_recent_events_quietly_but_reports_old_ones() {
     for is_running in [false, true] {
         let site = Site::new(SMALL_LIMIT, is_running);

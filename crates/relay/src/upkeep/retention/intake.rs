@@ -94,7 +94,11 @@ impl Intake {
             || self.is_next_to_evict
             || self.evictable_bytes > after.bytes_max
             || self.oldest.is_some_and(|oldest| Some(oldest.0) <= after.watermark);
-        (is_evicting && (loses_own_events || !before.is_full()))
-            .then(|| (after.used_bytes + lost_bytes).max(after.bytes_max))
+        let needed_bytes = after.used_bytes + lost_bytes;
+        // `before` may include these events already, if an interrupted import is being repeated.
+        let is_full_without_them =
+            needed_bytes.saturating_sub(self.evictable_bytes) > after.bytes_max;
+        let was_full = before.is_evicting() || is_full_without_them;
+        (is_evicting && (loses_own_events || !was_full)).then(|| needed_bytes.max(after.bytes_max))
     }
 }

@@ -65,11 +65,11 @@ impl SizeUsage {
         Ok(Some(Self { bytes_max, used_bytes, ..Self::default() }))
     }
 
-    /// Whether the store is over its limit, or has evicted events and has stayed near the limit.
-    pub(super) fn is_full(&self) -> bool {
+    /// Whether the store has evicted events, and has stayed near its limit since.
+    pub(super) fn is_evicting(&self) -> bool {
         let has_evicted = self.watermark.is_some() || self.evicted_bytes > 0;
         let limit = Retention { bytes_max: Some(self.bytes_max), ..Retention::default() };
-        self.used_bytes > self.bytes_max || (has_evicted && limit.upholds_floor(self.used_bytes))
+        has_evicted && limit.upholds_floor(self.used_bytes)
     }
 
     /// Says how much a relay is about to evict, if the store is over its limit.
