@@ -96,8 +96,7 @@ impl StateFiles {
 
     /// Whether the current store lacks something that it would have if the backup was made from it.
     pub fn is_backup_ahead(&self) -> bool {
-        let branch = |origin: &Option<Origin>| origin.as_ref().map(|origin| origin.branch);
-        if branch(&self.backup_origin) != branch(&self.current_origin) {
+        if self.are_different_branches() {
             let is_ancestor = |origin: &Origin| self.backup_age.is_no_later_than(origin.backup);
             return !self.current_origin.as_ref().is_some_and(is_ancestor);
         }
@@ -110,6 +109,11 @@ impl StateFiles {
             (backup, _) => backup.is_some(),
         };
         has_unknown_decisions || self.backup.ledger.has_changes_unknown_to(&self.current.ledger)
+    }
+
+    fn are_different_branches(&self) -> bool {
+        let branch = |origin: &Option<Origin>| origin.as_ref().map(|origin| origin.branch);
+        branch(&self.backup_origin) != branch(&self.current_origin)
     }
 
     /// The backup's own bans and allowlist.
@@ -153,7 +157,8 @@ impl StateFiles {
         }
         // A three-way merge, if it is known what the two stores had in common.
         let origin = self.current_origin.as_ref().or(self.backup_origin.as_ref());
-        let base = origin.filter(|_| relation == Relation::Behind).map(|origin| &origin.moderation);
+        let has_diverged = relation == Relation::Behind && self.are_different_branches();
+        let base = origin.filter(|_| has_diverged).map(|origin| &origin.moderation);
         let from_backup = backup.without_removals_of(current, base)?;
         let from_current = match relation {
             Relation::Behind => current.without_removals_of(backup, base)?,

@@ -120,6 +120,21 @@ fn store_that_kept_only_its_data_file_regains_the_members() {
     assert_eq!(club.relay_key(), relay_key);
 }
 
+#[test]
+fn restored_store_that_lost_its_allowlist_regains_it() {
+    let dir = test_dir();
+    back_up_club(&dir);
+    dir.ok("restore backup --db moved");
+    dir.ok("backup later --db moved");
+    for file in ["moved/moderation.json", "moved/spare/moderation.json"] {
+        fs::remove_file(dir.path(file)).unwrap();
+    }
+    Club::start(&dir, "moved").admin("allowpubkey", 4);
+    dir.ok("restore later --db moved");
+    let club = Club::start(&dir, "moved");
+    assert_eq!((club.members(), club.banned()), (vec![0, 1, 2, 4], vec![3]));
+}
+
 /// No event arrives between the two backups, so only their dates show which store is newer.
 #[test]
 fn second_backup_of_a_move_brings_the_later_bans_and_removals() {
