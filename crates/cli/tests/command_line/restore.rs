@@ -39,7 +39,8 @@ fn stored(dir: &TestDir, db: &str) -> Ids {
 
 /// The old stores that swaps have left in `db`, oldest first.
 fn old_stores(dir: &TestDir, db: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir.path(db)).unwrap().map(|entry| entry.unwrap());
+    let entries =
+        fs::read_dir(dir.path(db)).expect("a directory").map(|entry| entry.expect("an entry"));
     let old = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("before-"));
     let mut paths: Vec<_> = old.map(|entry| entry.path()).collect();
     paths.sort();

@@ -27,7 +27,11 @@ fn with_each_store(test: impl Fn(&TestDir)) {
         let before = all_files(&dir.path("root"));
         test(&dir);
         for (path, content) in before {
-            assert_eq!((fs::read(&path).unwrap(), owner(&path).0), (content, 0), "{path:?}");
+            assert_eq!(
+                (fs::read(&path).expect("it is there"), owner(&path).0),
+                (content, 0),
+                "{path:?}"
+            );
         }
         assert!(!dir.path("root/new").exists());
     }

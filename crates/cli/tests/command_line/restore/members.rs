@@ -36,7 +36,7 @@ impl<'a> Club<'a> {
         let code = self.dir.ok(&format!("admin --db {} createclaim", self.db)).stdout;
         let mut factory = Factory::new(1);
         let request = factory.draft(person).kind(28_934).at(now()).tag(&["claim", code.trim()]);
-        assert!(self.relay.client().try_publish(&request.build()).unwrap().0);
+        assert!(self.relay.client().try_publish(&request.build()).expect("a response").0);
         self
     }
 
@@ -48,7 +48,10 @@ impl<'a> Club<'a> {
     fn members(&self) -> Vec<usize> {
         let mut client = self.relay.client();
         let may_write = |person: &usize| {
-            client.try_publish(&Factory::new(1).note(*person, now(), "may I?")).unwrap().0
+            client
+                .try_publish(&Factory::new(1).note(*person, now(), "may I?"))
+                .expect("a response")
+                .0
         };
         (0..PEOPLE).filter(may_write).collect()
     }
@@ -59,7 +62,7 @@ impl<'a> Club<'a> {
     }
 
     fn relay_key(&self) -> String {
-        self.relay.document()["self"].as_str().unwrap().to_owned()
+        self.relay.document()["self"].as_str().expect("a key").to_owned()
     }
 }
 

@@ -53,7 +53,9 @@ fn fixture() -> TestDir {
 #[track_caller]
 fn assert_whole(dir: &TestDir, events: &[usize]) {
     assert!(events.contains(&dir.export("store").len()));
-    assert!(fs::read_to_string(dir.path("store/moderation.json")).unwrap().contains(PUBKEY));
+    assert!(
+        fs::read_to_string(dir.path("store/moderation.json")).expect("a file").contains(PUBKEY)
+    );
 }
 
 fn fail_at_each_step(command: &str, events_after: usize, fault: &str) {
@@ -61,9 +63,13 @@ fn fail_at_each_step(command: &str, events_after: usize, fault: &str) {
     let line = format!("{command} --db store");
     let mut faulty = command_with_shim(&dir, FAIL_AT_SHIM, &line);
     for step in 1.. {
-        assert!(dir.command_of("cp", "-r template store").status().unwrap().success());
-        let status =
-            faulty.env("FAIL_AT", step.to_string()).env(fault, "1").output().unwrap().status;
+        assert!(dir.command_of("cp", "-r template store").status().expect("cp runs").success());
+        let status = faulty
+            .env("FAIL_AT", step.to_string())
+            .env(fault, "1")
+            .output()
+            .expect("it runs")
+            .status;
         if fs::remove_file(dir.path("failed")).is_err() {
             assert!(status.success() && step > 8, "{command} has only {step} steps");
             return;
@@ -74,7 +80,7 @@ fn fail_at_each_step(command: &str, events_after: usize, fault: &str) {
         assert_eq!(rerun.code, 0, "step {step}: {rerun:?}");
         assert_whole(&dir, &[events_after]);
         assert!(!dir.path("store/swap-unfinished").exists());
-        fs::remove_dir_all(dir.path("store")).unwrap();
+        fs::remove_dir_all(dir.path("store")).expect("it is ours");
     }
 }
 
