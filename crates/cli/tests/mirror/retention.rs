@@ -70,12 +70,15 @@ fn initial_sync_that_does_not_fit_names_a_limit_that_does() {
     let events = large_notes(BASE, 30);
     let upstream = Relay::start("");
     publish(&upstream.url, &events);
-    let advice = "store.events_bytes_max = \"4 MiB\" would fit";
 
     let mirror = Mirror::new();
     let small = mirror.run(&upstream.url, "--once --set store.events_bytes_max=1MiB");
-    assert!(small.code == 0 && small.stderr.contains(advice), "{small:?}");
-    let raised = mirror.run(&upstream.url, "--once --set store.events_bytes_max=4MiB");
+    let advice = small.stderr.rsplit_once("store.events_bytes_max = \"").map(|(_, rest)| rest);
+    let mebibytes = advice.and_then(|it| it.split_once(" MiB\" would fit")?.0.parse::<u64>().ok());
+    // The limit is higher than necessary if events were being evicted during the measurement.
+    assert!(small.code == 0 && matches!(mebibytes, Some(4..=8)), "{small:?}");
+    let flags = format!("--once --set store.events_bytes_max={}MiB", mebibytes.unwrap());
+    let raised = mirror.run(&upstream.url, &flags);
     assert!(!raised.stderr.contains("does not fit"), "{raised:?}");
     assert_eq!(mirror.ids(), ids_of(&events));
 

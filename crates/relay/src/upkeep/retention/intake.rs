@@ -85,7 +85,8 @@ impl Intake {
     }
 
     /// If the events did not fit, returns the size that the store would have with nothing evicted.
-    /// `before` and `after` are measurements from before and after the events were stored.
+    /// `before` and `after` are measurements from before and after the events were stored. Events
+    /// that are being evicted during a measurement count twice, so this is an upper bound.
     pub fn needed_bytes(&self, before: &SizeUsage, after: &SizeUsage) -> Option<u64> {
         let lost_bytes =
             after.evicted_bytes.saturating_sub(before.evicted_bytes) + self.rejected_bytes;
@@ -96,9 +97,21 @@ impl Intake {
             || self.oldest.is_some_and(|oldest| Some(oldest.0) <= after.watermark);
         let needed_bytes = after.used_bytes + lost_bytes;
         // `before` may include these events already, if an interrupted import is being repeated.
-        let is_full_without_them =
-            needed_bytes.saturating_sub(self.evictable_bytes) > after.bytes_max;
-        let was_full = before.is_evicting() || is_full_without_them;
+        let others_bytes = needed_bytes.saturating_sub(self.evictable_bytes).min(before.used_bytes);
+        let was_full = before.is_evicting() || others_bytes > after.bytes_max;
         (is_evicting && (loses_own_events || !was_full)).then(|| needed_bytes.max(after.bytes_max))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn eviction_in_flight_does_not_make_the_store_seem_full_beforehand() {
+        let before = SizeUsage { bytes_max: 100, used_bytes: 98, ..SizeUsage::default() };
+        let after = SizeUsage { used_bytes: 103, evicted_bytes: 10, ..before };
+        let intake = Intake { evictable_bytes: 5, ..Intake::default() };
+        assert_eq!(intake.needed_bytes(&before, &after), Some(113));
     }
 }
