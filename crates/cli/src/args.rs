@@ -319,6 +319,14 @@ pub struct RebuildArgs {
     pub in_place: bool,
 }
 
+/// Unused, and kept for backward compatibility.
+#[derive(Args, Debug)]
+pub struct OutArgs {
+    /// Output directory, which must not exist yet
+    #[arg(value_name = "OUT")]
+    pub out: PathBuf,
+}
+
 impl Cli {
     /// Parses a command line. Unlike [`Parser::try_parse_from`], this merges the `--set` flags from
     /// before and after the subcommand.
