@@ -23,7 +23,7 @@ use self::reader::Reader;
 use self::shared::Channel;
 pub use self::shared::SharedConnections;
 use crate::connector::{Connector, Socket};
-use crate::incoming::Incoming;
+use crate::incoming::{Incoming, IncomingBatch};
 
 /// Capacity of the queue from the reader to the worker: at most 4 x 1.25 MB of JSON. While it is
 /// full the socket is not read, which applies TCP backpressure to the relay.
@@ -121,6 +121,11 @@ impl Connection {
 
     /// Waits for incoming messages. Stays pending while connected if `wants_messages` is false.
     pub async fn next(&mut self, wants_messages: bool) -> Vec<Incoming> {
+        self.next_batch(wants_messages).await.inputs
+    }
+
+    /// Like [`Self::next`], and also reports NIP-67's `auth` hint.
+    pub async fn next_batch(&mut self, wants_messages: bool) -> IncomingBatch {
         match &mut self.transport {
             Transport::Dedicated(socket) => socket.next(wants_messages).await,
             Transport::Shared(channel) => channel.next(&self.connector, wants_messages).await,
@@ -148,7 +153,7 @@ struct DedicatedSocket {
     /// Whether to fetch the relay's NIP-11 limits before connecting.
     asks_limits: bool,
     /// Incoming batches. Replaced on reconnect, which discards the old connection's messages.
-    incoming: Option<mpsc::Receiver<Vec<Incoming>>>,
+    incoming: Option<mpsc::Receiver<IncomingBatch>>,
     outgoing: Option<mpsc::UnboundedSender<Outgoing>>,
     task: Option<AbortOnDropHandle<()>>,
     is_connected: bool,
@@ -165,8 +170,8 @@ impl DedicatedSocket {
             sleep(after).await;
             let reason = match connector.open(asks_limits).await {
                 Ok((socket, limits)) => {
-                    let connected = vec![Incoming::Connected { wall: wall_clock(), limits }];
-                    if incoming.send(connected).await.is_err() {
+                    let connected = Incoming::Connected { wall: wall_clock(), limits };
+                    if incoming.send(IncomingBatch::of(connected)).await.is_err() {
                         return;
                     }
                     let close_reason =
@@ -179,26 +184,26 @@ impl DedicatedSocket {
                 }
                 Err(error) => error.to_string(),
             };
-            _ = incoming.send(vec![Incoming::Disconnected { reason }]).await;
+            _ = incoming.send(IncomingBatch::of(Incoming::Disconnected { reason })).await;
         };
         self.incoming = Some(receiver);
         self.outgoing = Some(outgoing);
         self.task = Some(AbortOnDropHandle::new(tokio::spawn(task)));
     }
 
-    async fn next(&mut self, wants_messages: bool) -> Vec<Incoming> {
+    async fn next(&mut self, wants_messages: bool) -> IncomingBatch {
         let Some(incoming) = &mut self.incoming else { return std::future::pending().await };
         if self.is_connected && !wants_messages {
             return std::future::pending().await;
         }
-        let lost = || vec![Incoming::Disconnected { reason: "the connection is lost".to_owned() }];
-        let inputs = incoming.recv().await.unwrap_or_else(lost);
-        self.is_connected = !matches!(inputs[..], [Incoming::Disconnected { .. }]);
+        let lost = || Incoming::Disconnected { reason: "the connection is lost".to_owned() };
+        let batch = incoming.recv().await.unwrap_or_else(|| IncomingBatch::of(lost()));
+        self.is_connected = !matches!(batch.inputs[..], [Incoming::Disconnected { .. }]);
         if !self.is_connected {
             self.incoming = None;
             self.outgoing = None;
         }
-        inputs
+        batch
     }
 
     fn send(&self, text: String) {
@@ -226,7 +231,7 @@ fn wall_clock() -> Timestamp {
 async fn serve(
     socket: Socket,
     buffer_limits: BufferLimits,
-    incoming: mpsc::Sender<Vec<Incoming>>,
+    incoming: mpsc::Sender<IncomingBatch>,
     to_write: mpsc::UnboundedReceiver<Outgoing>,
     pings: mpsc::UnboundedSender<Outgoing>,
 ) -> CloseReason {

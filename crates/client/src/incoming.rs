@@ -4,9 +4,29 @@ use zeolite_proto::{FromRelay, Timestamp};
 
 use crate::limits::RelayLimits;
 
-/// The text of a notice that a connection inserts before each `EOSE` with NIP-67's `auth` hint, which
-/// [`FromRelay::Eose`] cannot carry.
+/// Describes NIP-67's `auth` hint to users. [`IncomingBatch::has_auth_hint`] reports the hint itself.
 pub const AUTH_HINT_NOTICE: &str = "more events are available after authentication";
+
+/// Messages that arrived together, and what [`Incoming`] cannot say about them.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct IncomingBatch {
+    /// The messages and state changes, in order.
+    pub inputs: Vec<Incoming>,
+    /// The subscriptions whose `EOSE` has the `auth` hint.
+    pub(crate) auth_hints: Vec<Box<str>>,
+}
+
+impl IncomingBatch {
+    /// Whether an `EOSE` says that the relay serves more events after authentication (NIP-67).
+    pub fn has_auth_hint(&self) -> bool {
+        !self.auth_hints.is_empty()
+    }
+
+    pub(crate) fn of(input: Incoming) -> Self {
+        Self { inputs: vec![input], auth_hints: Vec::new() }
+    }
+}
 
 #[derive(Debug)]
 pub enum Incoming {

@@ -37,7 +37,7 @@ pub use connection::{Connection, SharedConnections};
 pub use connector::{ConnectionError, ConnectionHints, Connector, DialFailure, Reach, Traffic};
 pub use filter_chunks::{List, ListLimits, split_filter};
 pub use hosts::Hosts;
-pub use incoming::{AUTH_HINT_NOTICE, Incoming};
+pub use incoming::{AUTH_HINT_NOTICE, Incoming, IncomingBatch};
 pub use kind_rules::{KindRules, PRIVATE_KINDS, is_rare};
 pub use learned_limits::{Bounds, Habits, Knowledge, LiveForm, NextStep, RejectedRequest};
 pub use limits::{BACKOFF_MAX, RelayLimits};

@@ -238,6 +238,18 @@ impl Machine {
         }
     }
 
+    /// Records that this side's relay serves more events after authentication (NIP-67).
+    pub(crate) fn handle_auth_hint(&mut self, side: Side) {
+        self.peer_of(side).has_auth_hint = true;
+    }
+
+    fn peer_of(&mut self, side: Side) -> &mut Peer {
+        match &mut self.into {
+            Some(into) if side == Side::Into => &mut into.peer,
+            _ => &mut self.peer,
+        }
+    }
+
     fn context(&mut self) -> (&mut CatchUp, Context<'_>) {
         let (catch_up, _, ctx) = self.split_borrow();
         (catch_up, ctx)

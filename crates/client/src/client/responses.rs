@@ -11,7 +11,6 @@ use super::{
     Asker, Client, Complaint, Ending, NoticeDuringRequest, OpenRequest, RejectionStreak, Reply,
     RequestId,
 };
-use crate::incoming::AUTH_HINT_NOTICE;
 use crate::refusal::{Refusal, Refused};
 
 /// Pending messages count as dropped if the relay stays silent this long after an error notice. The
@@ -122,9 +121,6 @@ impl Client {
 
     /// Handles a `NOTICE`. Set `is_shared` if messages other than `REQ`s are pending too.
     pub fn take_notice(&mut self, text: &str, is_shared: bool) {
-        if text == AUTH_HINT_NOTICE {
-            return;
-        }
         let refusal = Refusal::classify_notice(text);
         let is_unambiguous = self.pending_requests() == 1 && !is_shared;
         for request in self.requests.iter_mut().filter(|request| !request.is_live) {

@@ -26,7 +26,7 @@ use zeolite_proto::{EventId, FromRelay, Timestamp};
 use self::auth::SharedAuth;
 use self::channel::{ChannelState, SLOTS_PER_CHANNEL};
 use self::outbound::{Outbound, Verb, split_channel_prefix, with_channel_prefix};
-use crate::incoming::Incoming;
+use crate::incoming::{Incoming, IncomingBatch};
 use crate::learned_limits::DEFAULT_SUBSCRIPTIONS_MAX;
 use crate::limits::RelayLimits;
 use crate::refusal::{denies_negentropy, is_subscription_limit_error};
@@ -55,7 +55,7 @@ pub(super) enum DetachReason {
 /// The drained contents of a channel's receive queue.
 #[derive(Debug, Default)]
 pub(super) struct ReceivedBatch {
-    pub inputs: Vec<Incoming>,
+    pub batch: IncomingBatch,
     /// Set if the channel has been detached, and will receive nothing more.
     pub detached: Option<DetachReason>,
 }
@@ -278,9 +278,15 @@ impl Router {
         self.pending_writes.clear();
     }
 
-    pub(super) fn receive(&mut self, batch: Vec<Incoming>) {
+    pub(super) fn receive(&mut self, batch: IncomingBatch) {
         self.active_channels_mut().for_each(ChannelState::on_relay_activity);
-        for input in batch {
+        for mut sub in batch.auth_hints {
+            let id = self.strip_channel_prefix(&mut sub);
+            if let Some(channel) = self.active_channels_mut().find(|channel| channel.id == id) {
+                channel.push_auth_hint(sub);
+            }
+        }
+        for input in batch.inputs {
             match input {
                 Incoming::Received(message) => self.route(message),
                 // Give an unparsable message to one channel only, so that it is counted once.
@@ -308,19 +314,24 @@ impl Router {
             | FromRelay::NegMsg { sub, .. }
             | FromRelay::NegErr { sub, .. } => sub,
         };
-        let id = match split_channel_prefix(sub) {
-            Some((id, original)) if id < self.next_id => {
-                *sub = original.into();
-                id
-            }
-            _ => 0,
-        };
+        let id = self.strip_channel_prefix(sub);
         let is_over_limit =
             matches!(&message, FromRelay::Closed { text, .. } if is_subscription_limit_error(text));
         let open_before = if is_over_limit { self.open_subscriptions() } else { 0 };
         self.deliver(id, message);
         if is_over_limit && self.open_subscriptions() < open_before {
             self.lower_subscription_limit(self.open_subscriptions());
+        }
+    }
+
+    /// Restores a subscription id to what its channel sent, and returns that channel.
+    fn strip_channel_prefix(&self, sub: &mut Box<str>) -> ChannelId {
+        match split_channel_prefix(sub) {
+            Some((id, original)) if id < self.next_id => {
+                *sub = original.into();
+                id
+            }
+            _ => 0,
         }
     }
 

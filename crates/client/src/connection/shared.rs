@@ -20,7 +20,7 @@ use super::buffer_limits::{BufferLimits, LargeMessagePermits};
 use super::router::{DetachReason, Sharing};
 use super::shared_socket::{ChannelHandle, SharedSocket};
 use super::{Connection, Connector, Transport};
-use crate::incoming::Incoming;
+use crate::incoming::IncomingBatch;
 
 /// After this long without a failure, a channel's recovery starts again from the mildest step.
 const RECOVERY_RESET_AFTER: Duration = Duration::from_secs(600);
@@ -178,7 +178,7 @@ impl Channel {
         &mut self,
         connector: &Connector,
         wants_messages: bool,
-    ) -> Vec<Incoming> {
+    ) -> IncomingBatch {
         loop {
             let handle = match &self.state {
                 JoinState::None => return pending().await,
@@ -214,8 +214,8 @@ impl Channel {
                 (Some(DetachReason::SocketFull), _) => JoinState::Scheduled(Instant::now()),
                 _ => JoinState::None,
             };
-            if !received.inputs.is_empty() {
-                return received.inputs;
+            if !received.batch.inputs.is_empty() {
+                return received.batch;
             }
         }
     }

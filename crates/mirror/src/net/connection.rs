@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use zeolite_client::{Connector, Incoming};
+use zeolite_client::{Connector, Incoming, IncomingBatch};
 
 use crate::machine::Input;
 
@@ -33,6 +33,10 @@ impl Connection {
         self.0.next(wants_messages).await.into_iter().map(input).collect()
     }
 
+    pub(super) async fn next_batch(&mut self, wants_messages: bool) -> IncomingBatch {
+        self.0.next_batch(wants_messages).await
+    }
+
     /// Queues a text message for the relay.
     pub fn send(&self, text: String) {
         self.0.send(text);
@@ -44,7 +48,7 @@ impl Connection {
     }
 }
 
-fn input(incoming: Incoming) -> Input {
+pub(super) fn input(incoming: Incoming) -> Input {
     match incoming {
         Incoming::Connected { wall, limits } => Input::Connected { wall, limits },
         Incoming::Disconnected { reason } => Input::Disconnected { reason },

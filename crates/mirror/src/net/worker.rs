@@ -17,10 +17,10 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
-use zeolite_client::Connector;
+use zeolite_client::{Connector, IncomingBatch};
 use zeolite_proto::{Event, EventId, Filter};
 
-use super::connection::Connection;
+use super::connection::{Connection, input};
 use super::copy_counter::CopyRecorder;
 use super::pool::Pool;
 use super::records::SyncStatePersister;
@@ -284,11 +284,9 @@ impl<S: LocalStore> WorkerSetup<S> {
                     let inputs = events.into_iter().map(Input::LocalLive);
                     inputs.for_each(|input| worker.handle(Side::From, input));
                 }
-                inputs = next_inputs(&mut worker.relay) => {
-                    inputs.into_iter().for_each(|input| worker.handle(Side::Into, input));
-                }
-                inputs = worker.upstream.next(wants_messages) => {
-                    inputs.into_iter().for_each(|input| worker.handle(Side::From, input));
+                batch = next_batch(&mut worker.relay) => worker.handle_batch(Side::Into, batch),
+                batch = worker.upstream.next_batch(wants_messages) => {
+                    worker.handle_batch(Side::From, batch);
                 }
             }
         }
@@ -301,9 +299,9 @@ pub(crate) fn signer_pubkey(signer: &LoginSigner) -> String {
     login["pubkey"].as_str().unwrap_or_default().to_owned()
 }
 
-async fn next_inputs(relay: &mut Option<Connection>) -> Vec<Input> {
+async fn next_batch(relay: &mut Option<Connection>) -> IncomingBatch {
     match relay {
-        Some(relay) => relay.next(true).await,
+        Some(relay) => relay.next_batch(true).await,
         None => std::future::pending().await,
     }
 }
@@ -353,6 +351,14 @@ impl<S: LocalStore> Worker<S> {
         if let (Some(persister), Some(records)) = (&mut self.persister, records) {
             persister.save_if_due(records, &mut self.machine).await;
         }
+    }
+
+    fn handle_batch(&mut self, side: Side, batch: IncomingBatch) {
+        // The hint goes first, so that an authentication later in the batch clears it.
+        if batch.has_auth_hint() {
+            self.machine.handle_auth_hint(side);
+        }
+        batch.inputs.into_iter().for_each(|incoming| self.handle(side, input(incoming)));
     }
 
     fn handle(&mut self, side: Side, input: Input) {

@@ -1,15 +1,15 @@
 //! Parses a batch of relay messages. Event ids are verified before delivery, in one batch if that
 //! is faster on this CPU.
 
-use zeolite_proto::{EventParser, FromRelay, UnhashedEvent};
+use zeolite_proto::{EoseHint, EventParser, FromRelay, UnhashedEvent};
 
 use crate::client::LIVE_SUB_PREFIX;
 use crate::connection::sanitise;
-use crate::incoming::{AUTH_HINT_NOTICE, Incoming};
+use crate::incoming::{Incoming, IncomingBatch};
 
 pub(super) enum Parsed {
     Checked(Incoming),
-    EoseWithAuthHint(FromRelay),
+    EoseWithAuthHint { sub: Box<str>, hint: EoseHint },
     Unhashed { sub: Box<str>, event: UnhashedEvent },
 }
 
@@ -31,24 +31,25 @@ pub(super) fn parse(text: &[u8], parser: &mut EventParser) -> Parsed {
     }
     match FromRelay::parse(text, parser) {
         // None of our subscriptions is named `auth`.
-        Ok(eose @ FromRelay::Eose { .. }) if text.contains(r#""auth""#) => {
-            Parsed::EoseWithAuthHint(eose)
+        Ok(FromRelay::Eose { sub, hint }) if text.contains(r#""auth""#) => {
+            Parsed::EoseWithAuthHint { sub, hint }
         }
         parsed => Parsed::Checked(to_incoming(parsed)),
     }
 }
 
 /// Verifies the ids of all unhashed events in one batch, preserving message order.
-pub(super) fn check_ids(messages: Vec<Parsed>) -> Vec<Incoming> {
+pub(super) fn check_ids(messages: Vec<Parsed>) -> IncomingBatch {
     let mut inputs = Vec::with_capacity(messages.len());
+    let mut auth_hints = Vec::new();
     let mut placeholders = Vec::new();
     let mut events = Vec::new();
     for message in messages {
         match message {
             Parsed::Checked(input) => inputs.push(input),
-            Parsed::EoseWithAuthHint(eose) => {
-                let notice = FromRelay::Notice { text: AUTH_HINT_NOTICE.into() };
-                inputs.extend([notice, eose].map(Incoming::Received));
+            Parsed::EoseWithAuthHint { sub, hint } => {
+                auth_hints.push(sub.clone());
+                inputs.push(Incoming::Received(FromRelay::Eose { sub, hint }));
             }
             Parsed::Unhashed { sub, event } => {
                 placeholders.push((inputs.len(), sub));
@@ -62,7 +63,7 @@ pub(super) fn check_ids(messages: Vec<Parsed>) -> Vec<Incoming> {
         let message = checked.map(|event| FromRelay::Event { sub, event });
         inputs[index] = to_incoming(message.map_err(|error| error.to_string()));
     }
-    inputs
+    IncomingBatch { inputs, auth_hints }
 }
 
 fn to_incoming(parsed: Result<FromRelay, String>) -> Incoming {

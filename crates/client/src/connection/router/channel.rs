@@ -8,7 +8,7 @@ use zeolite_proto::{EventId, FromRelay};
 use super::outbound::{Verb, with_channel_prefix};
 use super::{ChannelId, DetachReason, ReceivedBatch, Sharing};
 use crate::client::LIVE_SUB_PREFIX;
-use crate::incoming::Incoming;
+use crate::incoming::{Incoming, IncomingBatch};
 
 /// Subscription slots reserved per channel: one live subscription and one NIP-77 session.
 pub(super) const SLOTS_PER_CHANNEL: usize = 2;
@@ -70,7 +70,7 @@ pub(super) struct ChannelState {
     has_unacked_overflow: bool,
     /// Whether the relay has sent anything, to any channel, since this channel's last request.
     has_relay_activity: bool,
-    inputs: Vec<Incoming>,
+    received: IncomingBatch,
     queued_bytes: usize,
 }
 
@@ -85,7 +85,7 @@ impl ChannelState {
             unacked_ids: HashSet::new(),
             has_unacked_overflow: false,
             has_relay_activity: true,
-            inputs: Vec::new(),
+            received: IncomingBatch::default(),
             queued_bytes: 0,
         }
     }
@@ -229,7 +229,11 @@ impl ChannelState {
 
     pub(super) fn push(&mut self, input: Incoming) {
         self.queued_bytes += MESSAGE_OVERHEAD_BYTES;
-        self.inputs.push(input);
+        self.received.inputs.push(input);
+    }
+
+    pub(super) fn push_auth_hint(&mut self, sub: Box<str>) {
+        self.received.auth_hints.push(sub);
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -237,11 +241,11 @@ impl ChannelState {
     }
 
     pub(super) fn has_received(&self) -> bool {
-        !self.inputs.is_empty() || !self.is_active()
+        !self.received.inputs.is_empty() || !self.is_active()
     }
 
     pub(super) fn take_received(&mut self) -> ReceivedBatch {
         self.queued_bytes = 0;
-        ReceivedBatch { inputs: mem::take(&mut self.inputs), detached: self.detached }
+        ReceivedBatch { batch: mem::take(&mut self.received), detached: self.detached }
     }
 }

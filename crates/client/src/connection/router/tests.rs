@@ -24,7 +24,7 @@ fn router(channels: u64, subscriptions_max: u64) -> Router {
 
 fn relay_sends(router: &mut Router, text: &str) {
     let message = FromRelay::parse(text, &mut EventParser::new()).unwrap();
-    router.receive(vec![Incoming::Received(message)]);
+    router.receive(IncomingBatch::of(Incoming::Received(message)));
 }
 
 fn received(router: &mut Router, id: ChannelId) -> Vec<String> {
@@ -41,7 +41,7 @@ fn received(router: &mut Router, id: ChannelId) -> Vec<String> {
         }
         other => format!("{other:?}"),
     };
-    router.take_received(id).inputs.into_iter().map(show).collect()
+    router.take_received(id).batch.inputs.into_iter().map(show).collect()
 }
 
 fn req(sub: &str) -> String {
@@ -196,9 +196,9 @@ fn default_subscription_limit_allows_nine_channels() {
     let ids: Vec<_> = (0..11).map(|_| router.join(Sharing::Shared, NOW).unwrap()).collect();
     router.connect(NOW, RelayLimits::default());
     for id in ids {
-        let ReceivedBatch { inputs, detached } = router.take_received(id);
+        let ReceivedBatch { batch, detached } = router.take_received(id);
         let expected = if id < 9 { (1, None) } else { (0, Some(DetachReason::SocketFull)) };
-        assert_eq!((inputs.len(), detached), expected);
+        assert_eq!((batch.inputs.len(), detached), expected);
     }
     assert_eq!(router.join(Sharing::Shared, NOW), None);
     router.leave(3);
@@ -267,4 +267,14 @@ fn ok_without_id_is_delivered_only_if_one_channel_is_uploading() {
         assert_eq!(received(&mut router, 0), [expected]);
         assert_eq!(received(&mut router, 2), NO_MESSAGES);
     }
+}
+
+#[test]
+fn auth_hint_reaches_only_the_channel_of_its_subscription() {
+    let mut router = router(2, 20);
+    (0..2).for_each(|id| router.send(id, req("f1")));
+    let opened: serde_json::Value = serde_json::from_str(&router.take_writes()[1]).unwrap();
+    let auth_hints = vec![opened[1].as_str().unwrap().into()];
+    router.receive(IncomingBatch { inputs: Vec::new(), auth_hints });
+    assert_eq!([0, 1].map(|id| router.take_received(id).batch.has_auth_hint()), [false, true]);
 }

@@ -11,6 +11,7 @@ use zeolite_proto::FromRelay;
 use zeolite_testkit::PATIENCE;
 
 use super::*;
+use crate::incoming::Incoming;
 use crate::RelayAddress;
 use crate::connector::DialFailure;
 

@@ -1,7 +1,7 @@
 //! Routes each relay message to the peer component that is waiting for it.
 
 use zeolite_client::{
-    AUTH_HINT_NOTICE, Action, Asker, Refusal, Refused, Reply, denies_login, denies_negentropy,
+    Action, Asker, Refusal, Refused, Reply, denies_login, denies_negentropy,
 };
 use zeolite_proto::{Event, FromRelay};
 
@@ -137,10 +137,6 @@ impl Peer {
     }
 
     fn handle_notice(&mut self, text: &str) {
-        if text == AUTH_HINT_NOTICE {
-            self.has_auth_hint = true;
-            return;
-        }
         self.client.trouble(format!("notice: {text}"));
         if self.session.is_opening() && denies_negentropy(text) {
             return self.session.give_up(Refused::new(Refusal::Final, text), &mut self.client);
