@@ -4,6 +4,7 @@
 //!   publisher                                             sends events until each has an outcome
 //!     |    upload --> client --> pacer, login, refusal    decide without IO
 //!     |                 +------> knowledge --> filter_chunks --> kind_rules
+//!     +--> reconnect                                      when to dial again, and when to give up
 //!     +--> connection --> connector --> hosts, guard, proxy, address
 //! ```
 //!
@@ -27,6 +28,7 @@ mod login;
 mod pacer;
 mod proxy;
 mod publisher;
+mod reconnect;
 mod refusal;
 mod upload;
 pub mod wire;
@@ -45,5 +47,8 @@ pub use login::Login;
 pub use pacer::Backoff;
 pub use proxy::Proxy;
 pub use publisher::{PublishError, Published, Publisher};
+// Shared with the mirror, and not part of the stable API.
+#[doc(hidden)]
+pub use reconnect::{ReconnectPolicy, RelayRole};
 pub use refusal::{Refusal, Refused, denies_login, denies_negentropy, prefix};
 pub use upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome, UploadReason};

@@ -7,19 +7,13 @@ use zeolite_proto::{Event, EventId, FromRelay};
 
 use crate::client::{Action, Client, RetryTimeouts};
 use crate::connection::Connection;
-use crate::connector::{Connector, DialFailure};
+use crate::connector::Connector;
 use crate::incoming::Incoming;
-use crate::pacer::Backoff;
+use crate::reconnect::{ReconnectPolicy, RelayRole};
 use crate::upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome};
 
 /// How long to wait for any response before reconnecting.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Publishing fails after this many consecutive connections without progress.
-const FAILED_CONNECTIONS_MAX: u32 = 5;
-
-/// Caps the backoff, so that a relay is found soon after its restart.
-const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// Publishing is interactive, so relay errors are reported immediately. Rate limits are waited out.
 const RETRY_TIMEOUTS: RetryTimeouts =
@@ -59,15 +53,13 @@ pub struct Publisher {
     upload: Upload,
     start: Instant,
     has_connected: bool,
-    backoff: Backoff,
-    failed_connections: u32,
-    /// The time of the first failure to connect since the latest connection.
-    failing_since: Option<Instant>,
+    policy: ReconnectPolicy,
 }
 
 impl Publisher {
     /// Starts connecting in the background. Must be called within a tokio runtime.
     pub fn new(connector: Connector) -> Self {
+        let policy = ReconnectPolicy::new(RelayRole::Published, connector.connect_timeout(), false, JITTER);
         let mut connection = Connection::new(connector, true);
         connection.reconnect(Duration::ZERO);
         Self {
@@ -77,9 +69,7 @@ impl Publisher {
             upload: Upload::new(UPLOAD_LIMITS, JITTER),
             start: Instant::now(),
             has_connected: false,
-            backoff: Backoff::default(),
-            failed_connections: 0,
-            failing_since: None,
+            policy,
         }
     }
 
@@ -170,7 +160,7 @@ impl Publisher {
         match incoming {
             Incoming::Connected { limits, .. } => {
                 self.has_connected = true;
-                self.failing_since = None;
+                self.policy.on_connected();
                 self.client.connect(limits);
             }
             Incoming::Disconnected { reason } => self.reconnect(reason, updates)?,
@@ -197,20 +187,6 @@ impl Publisher {
         }
     }
 
-    /// How much of the connector's timeout is left for retries after a failed dial. `None` means giving up.
-    fn redial_time_left(&mut self, failure: &DialFailure) -> Option<Duration> {
-        let connector = self.connection.connector();
-        let elapsed = self.failing_since.get_or_insert_with(Instant::now).elapsed();
-        let time_left = connector.connect_timeout().checked_sub(elapsed)?;
-        let may_redial = match failure {
-            // A relay that was there a moment ago is probably restarting.
-            _ if self.has_connected => true,
-            DialFailure::Busy(pause) => *pause < time_left,
-            _ => connector.is_failure_transient(),
-        };
-        may_redial.then_some(time_left)
-    }
-
     fn reconnect(
         &mut self,
         reason: String,
@@ -218,24 +194,22 @@ impl Publisher {
     ) -> Result<(), PublishError> {
         self.upload.disconnect(&reason, &mut self.client);
         self.client.disconnect();
-        if self.client.take_gain() {
-            self.failed_connections = 0;
-            self.backoff.reset();
-        }
-        let mut delay = self.backoff.next(JITTER).min(RECONNECT_DELAY_MAX);
-        if let Some(failure) = self.connection.connector().last_failure() {
-            match self.redial_time_left(&failure) {
-                Some(time_left) => delay = delay.min(time_left),
-                None if self.has_connected => return Err(PublishError::Unsteady(reason)),
-                None => return Err(PublishError::Unreachable(reason)),
+        let (now, connector) = (self.start.elapsed(), self.connection.connector());
+        if let Some(failure) = connector.last_failure() {
+            if !self.policy.on_dial_failed(&failure, connector.is_failure_transient(), now) {
+                return Err(if self.has_connected {
+                    PublishError::Unsteady(reason)
+                } else {
+                    PublishError::Unreachable(reason)
+                });
             }
         } else {
-            self.failed_connections += 1;
-            if self.failed_connections >= FAILED_CONNECTIONS_MAX {
+            self.policy.on_disconnected(self.client.take_gain(), now);
+            if self.policy.is_exhausted(self.client.has_responded(), now) {
                 return Err(PublishError::Unsteady(reason));
             }
         }
-        self.connection.reconnect(delay);
+        self.connection.reconnect(self.policy.next_delay(now));
         updates.push(Published::Reconnecting(reason));
         Ok(())
     }
@@ -282,7 +256,7 @@ mod tests {
         let (mut publisher, refused, _port) = fixture(HOUR).await;
         let transient = DialError { is_transient: true, ..refused };
         assert!((0..10).all(|_| survives(&mut publisher, Some(&transient))));
-        assert!((1..FAILED_CONNECTIONS_MAX).all(|_| survives_lost_connection(&mut publisher)));
+        assert!((1..5).all(|_| survives_lost_connection(&mut publisher)));
         assert!(!survives_lost_connection(&mut publisher));
     }
 
@@ -297,7 +271,7 @@ mod tests {
     #[tokio::test]
     async fn retries_end_at_the_timeout() {
         let (mut publisher, _, _port) = fixture(Duration::from_millis(50)).await;
-        publisher.has_connected = true;
+        publisher.policy.on_connected();
         let mut retries = 0;
         while let Ok(updates) = publisher.next().await {
             retries += updates.len();

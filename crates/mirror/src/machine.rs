@@ -101,8 +101,6 @@ pub struct Machine {
     last_comparison: ComparisonId,
     connection: ConnectionState,
     strategy: Strategy,
-    /// When the first of the consecutive connections without progress ended.
-    stalled_since: Duration,
     is_following: bool,
     is_local_lost: bool,
     /// Consecutive local outages without progress, and the transfer count at the last outage.
@@ -154,7 +152,6 @@ impl Machine {
             last_comparison: ComparisonId(0),
             connection: ConnectionState::Down,
             strategy,
-            stalled_since: Duration::ZERO,
             is_following: false,
             is_local_lost: false,
             local_losses: (0, 0),

@@ -5,7 +5,6 @@ mod copy_counter;
 mod pool;
 mod public_private_split;
 mod records;
-mod redial;
 mod store;
 mod up_policy;
 mod worker;

@@ -131,6 +131,7 @@ impl DestinationRelay {
         self.peer.client.set_now(now);
         match input {
             Input::Connected { wall, limits } if !self.peer.is_up() => {
+                self.peer.reconnect_policy.on_connected();
                 self.peer.connect(wall, limits);
                 if std::mem::take(&mut self.is_lost) {
                     self.events.push_back(DestinationEvent::Input(Input::LocalBack));
@@ -149,29 +150,30 @@ impl DestinationRelay {
 
     /// Closes any open connection, and reconnects after a backoff.
     fn on_disconnected(&mut self, reason: String) {
-        let stalled_connections = self.peer.disconnect(&reason);
+        self.peer.disconnect(&reason);
         self.peer.reconnect();
-        if self.is_lost || stalled_connections > TRANSPARENT_RECONNECTS_MAX {
-            self.report_unavailable(reason);
+        if self.cancel_if_unavailable() {
+            self.events.push_back(DestinationEvent::Input(Input::LocalLost { reason }));
         }
     }
 
-    /// Cancels all work, and reports `LocalLost` to the machine.
-    fn report_unavailable(&mut self, reason: String) {
-        self.is_lost = true;
-        self.comparison = None;
-        self.lists.clear();
-        self.peer.cancel_all();
-        self.flush();
-        self.events.push_back(DestinationEvent::Input(Input::LocalLost { reason }));
+    /// Cancels all work and returns true, unless the outage is still short enough to hide from the machine.
+    pub(super) fn cancel_if_unavailable(&mut self) -> bool {
+        self.is_lost |= self.peer.reconnect_policy.failures() > TRANSPARENT_RECONNECTS_MAX;
+        if self.is_lost {
+            self.comparison = None;
+            self.lists.clear();
+            self.peer.cancel_all();
+            self.flush();
+        }
+        self.is_lost
     }
 
     /// Replaces an open but unusable connection, cancelling all work.
     fn fail(&mut self, reason: String) {
         if self.peer.is_up() {
-            self.peer.disconnect(&reason);
-            self.peer.reconnect();
-            self.report_unavailable(reason);
+            self.is_lost = true;
+            self.on_disconnected(reason);
         }
     }
 

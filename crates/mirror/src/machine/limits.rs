@@ -37,8 +37,8 @@ pub(super) const PAGES_IN_FLIGHT_MAX: usize = 8;
 /// encoding doubles the size, which still fits a 128 KiB limit.
 pub(super) const FRAME_BYTES_MAX: usize = 60_000;
 
-/// Consecutive connections without progress after which a one-off mirror gives up.
-pub(super) const STALLED_CONNECTIONS_MAX: u32 = 5;
+/// Consecutive outages of the local side, without a transfer, after which a one-off mirror gives up.
+pub(super) const LOCAL_OUTAGES_MAX: u32 = 5;
 
 /// A machine may always request this many events, however small its share of the pool's memory.
 pub(super) const IN_FLIGHT_EVENTS_MIN: usize = 100;

@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use zeolite_client::{
-    Action, Asker, Backoff, Client, Knowledge, Refusal, RelayLimits, Upload, UploadEvent,
+    Action, Asker, Client, Knowledge, ReconnectPolicy, Refusal, RelayLimits, RelayRole, Upload, UploadEvent,
     UploadLimits, wire,
 };
 use zeolite_proto::{Event, EventId, Filter, PubKey, Timestamp};
@@ -111,11 +111,7 @@ pub(super) struct Peer {
     pub scope: Scope,
     pub has_key: bool,
     waiting_ids_max: usize,
-    jitter: f64,
-    /// The reconnect backoff.
-    backoff: Backoff,
-    /// Consecutive connections that made no progress.
-    stalled_connections: u32,
+    pub reconnect_policy: ReconnectPolicy,
     /// The Unix time and the monotonic time of the latest connect.
     connected_at: (Timestamp, Duration),
     last_message_at: Duration,
@@ -136,6 +132,9 @@ impl Peer {
     pub(super) fn new(settings: &Settings, scope: Scope, jitter: f64) -> Self {
         let has_key = settings.auth_key_file.is_some();
         let client = Client::new(Duration::from_secs(settings.timeout_s), has_key, jitter);
+        let role = if settings.is_one_shot() { RelayRole::Sole } else { RelayRole::Followed };
+        let is_timeout_raised = settings.timeout_s > Settings::default().timeout_s;
+        let reconnect_policy = ReconnectPolicy::new(role, client.timeout(), is_timeout_raised, jitter);
         let limits = &settings.limits;
         Self {
             client,
@@ -160,9 +159,7 @@ impl Peer {
             scope,
             has_key,
             waiting_ids_max: limits.waiting_ids_max,
-            jitter,
-            backoff: Backoff::default(),
-            stalled_connections: 0,
+            reconnect_policy,
             connected_at: Default::default(),
             last_message_at: Duration::ZERO,
             setup_until: None,
@@ -245,8 +242,8 @@ impl Peer {
         }
     }
 
-    /// Resets the connection state. Returns the number of consecutive connections without progress.
-    pub(super) fn disconnect(&mut self, reason: &str) -> u32 {
+    /// Resets the connection state.
+    pub(super) fn disconnect(&mut self, reason: &str) {
         let in_flight = self.in_flight();
         let client = &mut self.client;
         if client.is_up() {
@@ -266,12 +263,7 @@ impl Peer {
             self.lookup.requeue_in_flight();
             self.paging.requeue_in_flight();
         }
-        self.stalled_connections += 1;
-        if client.take_gain() {
-            self.stalled_connections = 0;
-            self.backoff.reset();
-        }
-        self.stalled_connections
+        self.reconnect_policy.on_disconnected(client.take_gain(), client.now());
     }
 
     /// Stops using the connection, without counting that as a relay failure.
@@ -281,9 +273,9 @@ impl Peer {
         self.disconnect("");
     }
 
-    /// Requests a new connection, with exponential backoff.
+    /// Requests a new connection, after the delay that the policy sets.
     pub(super) fn reconnect(&mut self) {
-        let after = self.backoff.next(self.jitter);
+        let after = self.reconnect_policy.next_delay(self.now());
         self.push_effect(Effect::Reconnect { after });
     }
 
@@ -439,7 +431,7 @@ impl Peer {
     fn timeout(&self) -> Duration {
         match self.first_response_max {
             Some(first) if !self.has_answered => {
-                self.client.timeout().min(first * (self.stalled_connections + 1))
+                self.client.timeout().min(first * (self.reconnect_policy.stalled_connections() + 1))
             }
             _ => self.client.timeout(),
         }
@@ -448,7 +440,7 @@ impl Peer {
     /// When to send a `REQ` to tell a dead relay from one that merely ignores `NEG-OPEN`.
     fn liveness_deadline(&self) -> Option<Duration> {
         let needs_proof = self.awaits_first_response() && !self.client.is_asking();
-        let is_in_doubt = self.tail.is_overdue() || self.stalled_connections > 0;
+        let is_in_doubt = self.tail.is_overdue() || self.reconnect_policy.stalled_connections() > 0;
         let wait = if is_in_doubt { Duration::ZERO } else { LIVENESS_PROBE_DELAY };
         if needs_proof { Some(self.session.requested_at()? + wait) } else { None }
     }

@@ -24,7 +24,6 @@ use super::connection::{Connection, input};
 use super::copy_counter::CopyRecorder;
 use super::pool::Pool;
 use super::records::SyncStatePersister;
-use super::redial::{Redial, RelayRole};
 use super::store::{LocalStore, StoreWorker};
 use super::up_policy::{UpPolicy, Verdict};
 use crate::machine::{
@@ -132,8 +131,6 @@ struct Worker<S> {
     /// The version of the current filter selection.
     version: u64,
     last_notified: Option<CaughtUp>,
-    upstream_redial: Redial,
-    relay_redial: Redial,
 }
 
 impl<S: LocalStore> WorkerSetup<S> {
@@ -190,20 +187,11 @@ impl<S: LocalStore> WorkerSetup<S> {
             } else {
                 SyncSubject::Filters
             };
-            machine.use_collector_strategy(subject, session.is_listed);
+            machine.use_collector_strategy(subject, session.is_listed, session.is_essential);
             machine.set_delivery(session.delivery.clone());
         }
         if let Some(selection) = &lane.private {
             machine.set_filters(selection);
-        }
-        let role = self.session.as_ref().map_or(RelayRole::Sole, |session| RelayRole::Collected {
-            is_listed: session.is_listed,
-            is_essential: session.is_essential,
-        });
-        let upstream_redial = Redial::new(role, machine.settings());
-        let relay_redial = Redial::new(RelayRole::Sole, machine.settings());
-        if upstream_redial.is_persistent() {
-            machine.reconnect_until_timeout();
         }
         Worker {
             machine,
@@ -220,8 +208,6 @@ impl<S: LocalStore> WorkerSetup<S> {
             lane,
             version: 0,
             last_notified: None,
-            upstream_redial,
-            relay_redial,
         }
     }
 
@@ -368,28 +354,20 @@ impl<S: LocalStore> Worker<S> {
             up_policy.forget_events();
         }
         let now = self.start.elapsed();
-        let (connection, redial) = self.connection_for(side);
-        if matches!(input, Input::Connected { .. }) {
-            redial.on_connected();
-        }
         if let Input::Disconnected { reason } = &input
-            && redial.is_dialling()
-            && let Some(failure) = connection.connector().last_failure()
+            && let connector = self.connection_for(side).connector()
+            && let Some(failure) = connector.last_failure()
         {
-            if redial.on_failure(&failure, connection.connector().is_failure_transient(), now) {
-                self.machine.redial(now, side, reason.clone());
-            } else {
-                self.machine.give_up(side, reason.clone());
-            }
-            return;
+            let is_transient = connector.is_failure_transient();
+            return self.machine.handle_failed_dial(now, side, reason, &failure, is_transient);
         }
         self.machine.handle(now, side, input);
     }
 
-    fn connection_for(&mut self, side: Side) -> (&mut Connection, &mut Redial) {
+    fn connection_for(&mut self, side: Side) -> &mut Connection {
         match (side, &mut self.relay) {
-            (Side::Into, Some(relay)) => (relay, &mut self.relay_redial),
-            _ => (&mut self.upstream, &mut self.upstream_redial),
+            (Side::Into, Some(relay)) => relay,
+            _ => &mut self.upstream,
         }
     }
 
@@ -453,8 +431,7 @@ impl<S: LocalStore> Worker<S> {
         if let (Effect::Ingest(events), Some(downloaded)) = (&effect, &self.lane.downloaded) {
             events.iter().for_each(|event| downloaded.lock().insert(&event.id(), 0));
         }
-        let start = self.start;
-        let (connection, redial) = self.connection_for(side);
+        let connection = self.connection_for(side);
         match effect {
             Effect::Send(text) => connection.send(text),
             Effect::SignLogin { challenge } => {
@@ -464,9 +441,7 @@ impl<S: LocalStore> Worker<S> {
                     self.handle(side, Input::LoginSigned { id, event });
                 }
             }
-            Effect::Reconnect { after } => {
-                connection.reconnect(redial.on_dial(after, start.elapsed()))
-            }
+            Effect::Reconnect { after } => connection.reconnect(after),
             Effect::Finished(summary) => self.summary = Some(*summary),
             effect => {
                 if let Some(store) = &mut self.store {

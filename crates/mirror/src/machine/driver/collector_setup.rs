@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use zeolite_client::RelayRole;
+
 use crate::machine::Machine;
 use crate::machine::peer::claims::{Claimant, Claims};
 use crate::machine::plan::scope::{Scope, Selection};
@@ -21,14 +23,14 @@ impl Machine {
         let stored = settings.all_filters().to_vec();
         let mut machine = Self::new(settings, seed);
         if stored.iter().all(|filter| filter.authors.is_some()) {
-            machine.use_collector_strategy(SyncSubject::People, true);
+            machine.use_collector_strategy(SyncSubject::People, true, false);
             machine.set_filters(&Selection {
                 live: stored.clone(),
                 stored,
                 ..Selection::default()
             });
         } else {
-            machine.use_collector_strategy(SyncSubject::Filters, true);
+            machine.use_collector_strategy(SyncSubject::Filters, true, false);
         }
         machine
     }
@@ -64,7 +66,8 @@ impl Machine {
     }
 
     /// Switches to the strategy and limits of a collector's sync session.
-    pub(crate) fn use_collector_strategy(&mut self, subject: SyncSubject, is_discovered: bool) {
+    pub(crate) fn use_collector_strategy(&mut self, subject: SyncSubject, is_discovered: bool, is_essential: bool) {
+        self.peer.reconnect_policy.set_role(RelayRole::Collected { is_listed: is_discovered, is_essential });
         self.strategy = self.strategy.for_collector(subject, is_discovered);
         self.peer.set_strategy(&self.strategy);
         if is_discovered {

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use zeolite_client::RelayLimits;
+use zeolite_client::{DialFailure, RelayLimits};
 use zeolite_proto::{Event, EventId, Outcome, Prefix, Reason, Timestamp};
 
 use crate::machine::interface::{Effect, Input, Side};
-use crate::machine::limits::STALLED_CONNECTIONS_MAX;
+use crate::machine::limits::LOCAL_OUTAGES_MAX;
 use crate::machine::plan::span::Span;
 use crate::machine::results::progress::End;
 use crate::machine::results::verdict::Observation;
@@ -60,6 +60,7 @@ impl Machine {
         if self.connection != ConnectionState::Down {
             return;
         }
+        self.peer.reconnect_policy.on_connected();
         if self.is_local_lost {
             self.connection = ConnectionState::Parked;
             return;
@@ -81,20 +82,10 @@ impl Machine {
 
     /// Closes the connection, if there is one, and requests a new one after a delay.
     pub(super) fn reconnect(&mut self, reason: String) {
-        let stalled_connections = self.peer.disconnect(&reason);
+        self.peer.disconnect(&reason);
         self.state_tracker.set_live_since(None, &self.transfers);
         // A relay that disconnects at every `NEG-OPEN` does not count as silent: pagination may still work.
-        let is_silent = self.transfers.counts.connections >= self.strategy.silent_connections_max
-            && stalled_connections > 0
-            && !self.peer.has_answered;
-        if stalled_connections <= 1 {
-            self.stalled_since = self.peer.now();
-        }
-        let has_waited = self.peer.now() - self.stalled_since >= self.strategy.reconnect_period_min;
-        if self.strategy.gives_up
-            && has_waited
-            && (is_silent || stalled_connections >= STALLED_CONNECTIONS_MAX)
-        {
+        if self.peer.reconnect_policy.is_exhausted(self.peer.has_answered, self.peer.now()) {
             return self.finish(End::Unreachable(reason));
         }
         self.peer.client.take_trouble();
@@ -103,48 +94,60 @@ impl Machine {
         self.peer.reconnect();
     }
 
-    /// Keeps reconnecting for at least the timeout, however many connections make no progress.
-    pub(crate) fn reconnect_until_timeout(&mut self) {
-        self.strategy.reconnect_period_min = self.peer.client.timeout();
-    }
-
-    /// Retries a failed dial without counting it. The caller decides when to [`Self::give_up`].
-    pub(crate) fn redial(&mut self, now: Duration, side: Side, reason: String) {
-        if side == Side::Into {
-            // Offset the failure that handling `Disconnected` will count.
-            self.local_losses.0 = self.local_losses.0.saturating_sub(1);
-            self.handle(now, side, Input::Disconnected { reason });
-        } else if self.connection == ConnectionState::Down {
-            self.progress.trouble = Some(reason);
-            self.peer.reconnect();
-            self.handle(now, side, Input::DeadlineReached);
+    /// Like [`Input::Disconnected`] for a connection that never opened, which the policy judges by its cause.
+    pub(crate) fn handle_failed_dial(
+        &mut self,
+        now: Duration,
+        side: Side,
+        reason: &str,
+        failure: &DialFailure,
+        is_transient: bool,
+    ) {
+        let is_dialling = match side {
+            Side::From => self.connection == ConnectionState::Down,
+            Side::Into => self.connection != ConnectionState::Finished && !self.peer_of(side).is_up(),
+        };
+        // Connectors are shared, so the failure may be another mirror's.
+        if !is_dialling {
+            return self.handle(now, side, Input::Disconnected { reason: reason.to_owned() });
         }
-    }
-
-    /// Ends the mirror because `side` is unreachable.
-    pub(crate) fn give_up(&mut self, side: Side, reason: String) {
-        if self.connection != ConnectionState::Finished {
-            self.progress.trouble = Some(reason.clone());
-            self.finish(match side {
-                Side::From => End::Unreachable(reason),
-                Side::Into => End::LocalFailed(reason),
+        self.peer.client.set_now(now);
+        self.needs_advance = true;
+        let peer = self.peer_of(side);
+        peer.client.set_now(now);
+        if !peer.reconnect_policy.on_dial_failed(failure, is_transient, now) {
+            self.progress.trouble = Some(reason.to_owned());
+            return self.finish(match side {
+                Side::From => End::Unreachable(reason.to_owned()),
+                Side::Into => End::LocalFailed(reason.to_owned()),
             });
+        }
+        peer.reconnect();
+        if side == Side::From {
+            self.progress.trouble = Some(reason.to_owned());
+        } else if self.into.as_mut().is_some_and(|into| into.cancel_if_unavailable()) {
+            self.park(reason.to_owned());
         }
     }
 
     fn on_local_lost(&mut self, reason: String) {
+        let (losses, transferred_count) = self.local_losses;
+        let losses =
+            if transferred_count == self.transfers.transferred_count() { losses + 1 } else { 1 };
+        self.local_losses = (losses, self.transfers.transferred_count());
+        self.park(reason.clone());
+        if self.settings.is_one_shot() && losses >= LOCAL_OUTAGES_MAX {
+            self.finish(End::LocalFailed(reason));
+        }
+    }
+
+    /// Stops all work until the local side is back.
+    fn park(&mut self, reason: String) {
         self.is_local_lost = true;
         self.restart_catch_up();
         self.transfers.on_local_lost();
         self.coverage.drop_staged();
         self.state_tracker.set_live_since(None, &self.transfers);
-        let (losses, transferred_count) = self.local_losses;
-        let losses =
-            if transferred_count == self.transfers.transferred_count() { losses + 1 } else { 1 };
-        self.local_losses = (losses, self.transfers.transferred_count());
-        if self.settings.is_one_shot() && losses >= STALLED_CONNECTIONS_MAX {
-            return self.finish(End::LocalFailed(reason));
-        }
         if self.connection == ConnectionState::Up {
             self.peer.suspend();
             self.connection = ConnectionState::Parked;

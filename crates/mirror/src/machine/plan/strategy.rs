@@ -43,12 +43,6 @@ pub(in crate::machine) struct Strategy {
     pub tail_eose_max: Duration,
     /// An optional shorter timeout for the upstream's first response.
     pub first_response_max: Option<Duration>,
-    /// Whether the machine ends when the upstream stays unreachable.
-    pub gives_up: bool,
-    /// The minimum time without progress before giving up.
-    pub reconnect_period_min: Duration,
-    /// With `gives_up`, how many connections to try if the upstream has never responded.
-    pub silent_connections_max: u64,
 }
 
 impl Strategy {
@@ -63,9 +57,6 @@ impl Strategy {
             effort_between_audits: CheckEffort::Full,
             tail_eose_max: Duration::from_secs(20),
             first_response_max: None,
-            gives_up: settings.is_one_shot(),
-            reconnect_period_min: Duration::ZERO,
-            silent_connections_max: u64::MAX,
         }
     }
 
@@ -85,9 +76,6 @@ impl Strategy {
             effort_between_audits: CheckEffort::Brief,
             tail_eose_max: Duration::from_secs(2),
             first_response_max: is_discovered.then_some(Duration::from_secs(5)),
-            gives_up: true,
-            reconnect_period_min: self.reconnect_period_min,
-            silent_connections_max: 2,
         }
     }
 }
