@@ -51,4 +51,4 @@ pub use publisher::{PublishError, Published, Publisher};
 #[doc(hidden)]
 pub use reconnect::{ReconnectPolicy, RelayRole};
 pub use refusal::{Refusal, Refused, denies_login, denies_negentropy, prefix};
-pub use upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome, UploadReason};
+pub use upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome, UploadReason, clock_origin};

@@ -10,7 +10,7 @@ use crate::connection::Connection;
 use crate::connector::Connector;
 use crate::incoming::Incoming;
 use crate::reconnect::{ReconnectPolicy, RelayRole};
-use crate::upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome};
+use crate::upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome, clock_origin};
 
 /// How long to wait for any response before reconnecting.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,14 +60,16 @@ impl Publisher {
     /// Starts connecting in the background. Must be called within a tokio runtime.
     pub fn new(connector: Connector) -> Self {
         let policy = ReconnectPolicy::new(RelayRole::Published, connector.connect_timeout(), false, JITTER);
+        let mut upload = Upload::new(UPLOAD_LIMITS, JITTER);
+        upload.share_throttle(&connector.address);
         let mut connection = Connection::new(connector, true);
         connection.reconnect(Duration::ZERO);
         Self {
             connection,
             client: Client::new(RESPONSE_TIMEOUT, false, JITTER)
                 .with_retry_timeouts(RETRY_TIMEOUTS),
-            upload: Upload::new(UPLOAD_LIMITS, JITTER),
-            start: Instant::now(),
+            upload,
+            start: clock_origin(),
             has_connected: false,
             policy,
         }

@@ -1,6 +1,7 @@
 //! Sending events to a relay, paced by its `OK`s.
 
 mod ephemerals;
+mod host_throttle;
 mod loss_tracker;
 mod missing_ok;
 #[cfg(test)]
@@ -13,16 +14,18 @@ use std::time::Duration;
 use zeolite_proto::{Event, EventId, FromRelay, Kind, KindClass, TagStr, Timestamp};
 
 use self::ephemerals::EphemeralSender;
+pub use self::host_throttle::clock_origin;
+use self::host_throttle::{HostThrottle, Load};
 use self::loss_tracker::LossTracker;
 pub use self::loss_tracker::SizeBound;
 use self::missing_ok::RESEND_TIMEOUT;
-use self::throttle::Throttle;
+use crate::address::RelayAddress;
 use crate::client::{Action, Asker, Client, Ending};
 use crate::learned_limits::Knowledge;
 use crate::limits::QUEUED_EVENTS_MAX;
 use crate::refusal::{Refusal, Refused, is_duplicate_or_outdated, prefix};
 
-/// The initial in-flight window. Each `OK` grows it by one; the [`Throttle`] may allow fewer.
+/// The initial in-flight window. Each `OK` grows it by one; the [`HostThrottle`] may allow fewer.
 const INITIAL_IN_FLIGHT_MAX: usize = 8;
 
 /// Rate-limited uploads are retried for this many times longer than requests. That is 80 minutes by
@@ -172,7 +175,7 @@ pub struct Upload {
     /// When to resend older unacknowledged events. Each `OK` postpones this.
     resend_at: Option<Duration>,
     sent_count: u64,
-    throttle: Throttle,
+    throttle: HostThrottle,
     /// Per kind, the `created_at` and message of an id-less "too old" rejection. Events up to that
     /// time are not sent.
     too_old_cutoffs: HashMap<Kind, (Timestamp, String)>,
@@ -199,6 +202,12 @@ impl Upload {
             ephemerals: EphemeralSender::new(limits, jitter),
             ..Self::default()
         }
+    }
+
+    /// Shares the slow start and the rate limit backoff with all other uploads of this process to the relay's
+    /// host. Call it before queueing events, and give the [`Client`] the time since [`clock_origin`].
+    pub fn share_throttle(&mut self, relay: &RelayAddress) {
+        self.throttle = HostThrottle::of(relay);
     }
 
     pub fn poll(&mut self) -> Option<UploadEvent> {
@@ -234,7 +243,7 @@ impl Upload {
             return false;
         }
         let is_sent = self.abort_outcome.is_none()
-            && !self.throttle.is_paused(client.now())
+            && self.throttle.pause_left(client.now()).is_zero()
             && self.size_bound(event.json().len(), client.known()).is_none()
             && self.ephemerals.send(event, client);
         self.updates.push_back(if is_sent {
@@ -278,7 +287,7 @@ impl Upload {
         self.catch_up_events -= usize::from(self.pending_ids.remove(&id) == Some(true));
         self.loss_tracker.forget(&id);
         if self.pending_ids.is_empty() {
-            self.throttle.on_drained();
+            self.throttle.release(Load::default());
         }
         self.updates.push_back(UploadEvent::Done { id, why_sent, outcome });
     }
@@ -317,12 +326,12 @@ impl Upload {
 
     /// Whether the relay has rate-limited the current burst of events.
     pub fn is_throttled(&self) -> bool {
-        self.throttle.is_rate_limited()
+        !self.pending_ids.is_empty() && self.throttle.is_rate_limited()
     }
 
     /// The estimated time to send all pending events, once the relay's rate limit is known.
     pub fn time_left(&self) -> Option<Duration> {
-        Some(self.throttle.time_per_event()?.mul_f64(self.pending_ids.len() as f64))
+        self.throttle.time_for(self.pending_ids.len()).filter(|_| !self.pending_ids.is_empty())
     }
 
     /// Clears the failure state, so that uploads to this relay are attempted again.
@@ -347,7 +356,7 @@ impl Upload {
         self.ready.clear();
         self.in_flight.clear();
         self.pending_ids.clear();
-        self.throttle = Throttle::default();
+        self.throttle.release(Load::default());
         self.bytes = 0;
         self.catch_up_events = 0;
     }
@@ -356,7 +365,6 @@ impl Upload {
     pub fn pump(&mut self, client: &mut Client) {
         self.expire_isolated_event(client);
         self.resend_unacked(client);
-        self.throttle.paused_until.take_if(|until| client.now() >= *until);
         if let Some(outcome) = self.abort_outcome.clone() {
             for id in std::mem::take(&mut self.queued_ids) {
                 self.report_outcome(id, UploadReason::CatchUp, outcome.clone());
@@ -366,20 +374,40 @@ impl Upload {
             }
             return;
         }
-        if self.throttle.paused_until.is_none() {
-            self.send_ready(client);
-            self.prefetch(client);
+        self.is_isolating &= self.is_asking();
+        let in_flight_max = self.throttle.reserve(self.load(client), client.now());
+        self.send_ready(in_flight_max, client);
+        self.throttle.release(self.load(client));
+        match self.throttle.pause_left(client.now()) {
+            Duration::ZERO => self.prefetch(client),
+            pause if pause >= RELOAD_EVENTS_AFTER => self.unload(),
+            _ => {}
         }
     }
 
-    fn send_ready(&mut self, client: &mut Client) {
-        if !self.is_asking() {
-            self.is_isolating = false;
-            self.throttle.on_idle(client.now());
+    fn load(&self, client: &Client) -> Load {
+        let in_flight = self.in_flight.len();
+        let slots = if client.may_send() && !self.is_isolating { self.in_flight_max } else { 0 };
+        let ready = self.ready.len().min(slots.saturating_sub(in_flight));
+        Load { pending: self.pending_ids.len(), in_flight, ready }
+    }
+
+    /// Puts the loaded events of a catch-up back into the queue of ids.
+    fn unload(&mut self) {
+        for pending in std::mem::take(&mut self.ready).into_iter().rev() {
+            if pending.why_sent == UploadReason::Live {
+                self.ready.push_front(pending);
+            } else {
+                self.bytes -= pending.event.record_bytes();
+                self.queued_ids.push_front(pending.event.id());
+            }
         }
+    }
+
+    fn send_ready(&mut self, in_flight_max: usize, client: &mut Client) {
         while client.may_send()
             && !self.is_isolating
-            && self.in_flight.len() < self.in_flight_max.min(self.throttle.in_flight_max())
+            && self.in_flight.len() < in_flight_max
             && let Some(pending) = self.ready.pop_front()
         {
             if let Some((until, text)) = self.too_old_cutoffs.get(&pending.event.kind())
@@ -512,11 +540,11 @@ impl Upload {
     }
 
     fn on_rate_limited(&mut self, pending: PendingEvent, refused: Refused, client: &mut Client) {
-        let pause =
+        let stalled_for =
             self.throttle.on_rate_limited(pending.sent_at, client.now(), refused.retry_delay());
         let retry_timeout =
             client.retry_timeouts.rate_limit.saturating_mul(RATE_LIMIT_RETRY_FACTOR);
-        if client.now() - self.throttle.stalled_at >= retry_timeout {
+        if stalled_for >= retry_timeout {
             self.abort_outcome = Some(UploadOutcome::Failed(refused.text));
         }
         // Count this as progress, since the relay may close the idle connection in every backoff.
@@ -527,16 +555,6 @@ impl Upload {
             self.ready.push_front(pending);
         } else {
             self.ready.push_back(pending);
-        }
-        if pause.is_some_and(|pause| pause >= RELOAD_EVENTS_AFTER) {
-            for pending in std::mem::take(&mut self.ready).into_iter().rev() {
-                if pending.why_sent == UploadReason::Live {
-                    self.ready.push_front(pending);
-                } else {
-                    self.bytes -= pending.event.record_bytes();
-                    self.queued_ids.push_front(pending.event.id());
-                }
-            }
         }
     }
 
@@ -570,7 +588,8 @@ impl Upload {
             }
             _ => {
                 client.note_answer(Asker::Upload, pending.sent_at, 0);
-                if prefix(&text) == "invalid" {
+                // A local plugin's rejection says nothing about the relay's rate limit either.
+                if matches!(prefix(&text), "invalid" | "policy") {
                     self.throttle.on_invalid(pending.sent_at, client.now());
                 } else {
                     self.throttle.on_response(pending.sent_at, client.now());

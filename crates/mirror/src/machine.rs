@@ -40,6 +40,7 @@ mod transfers;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
+use zeolite_client::RelayAddress;
 use zeolite_proto::EventId;
 
 pub use interface::{
@@ -238,6 +239,11 @@ impl Machine {
     /// Records that this side's relay serves more events after authentication (NIP-67).
     pub(crate) fn handle_auth_hint(&mut self, side: Side) {
         self.peer_of(side).has_auth_hint = true;
+    }
+
+    /// Paces this side's uploads together with the process's other uploads to the same host.
+    pub(crate) fn share_upload_throttle(&mut self, side: Side, relay: &RelayAddress) {
+        self.peer_of(side).upload.share_throttle(relay);
     }
 
     fn peer_of(&mut self, side: Side) -> &mut Peer {

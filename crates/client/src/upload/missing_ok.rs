@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::host_throttle::Load;
 use super::loss_tracker::DropCause;
 use super::{PendingEvent, RelayHealth, Upload, UploadEvent, UploadOutcome};
 use crate::client::{Client, Complaint};
@@ -35,10 +36,10 @@ impl Upload {
         }
     }
 
-    /// When the next timer expires: the wait for an `OK`, a resend, or a rate limit backoff.
+    /// When the next timer expires: the wait for an `OK`, a resend, or the throttle.
     pub fn deadline(&self) -> Option<Duration> {
         let dropped_at = self.isolation_notice.as_ref().map(|(due, _)| *due).or(self.resend_at);
-        dropped_at.into_iter().chain(self.throttle.paused_until).min()
+        dropped_at.into_iter().chain(self.throttle.wake_at).min()
     }
 
     /// Why the upload needs a new connection, if it does.
@@ -166,6 +167,7 @@ impl Upload {
             }
         }
         self.health = RelayHealth::Suspect;
+        self.throttle.release(Load { pending: self.pending_ids.len(), ..Load::default() });
     }
 
     fn on_isolated_event_lost(&mut self, pending: PendingEvent, why: &str, client: &mut Client) {

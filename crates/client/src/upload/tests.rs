@@ -151,7 +151,8 @@ fn unacknowledged_events_are_resent_at_the_throttled_rate() {
     let mut fixture = Fixture::new(u32::MAX);
     fixture.burst(200);
     fixture.start_backoff(200);
-    fixture.upload.throttle.paused_until = Some(fixture.client.now() + MINUTE);
+    let now = fixture.client.now();
+    fixture.upload.throttle.on_rate_limited(now + MINUTE, now, Some(MINUTE));
     fixture.wait(RESEND_TIMEOUT);
     assert_eq!(fixture.pump(), 0);
     fixture.wait(MINUTE);
@@ -173,4 +174,68 @@ fn ephemeral_events_are_dropped_during_a_backoff() {
 #[test]
 fn upload_that_starts_with_old_events_is_not_banned() {
     Fixture { too_old_until: 200, ..Fixture::new(8) }.burst(240);
+}
+
+/// Uploads to one relay, of which each has this many events. The first fixture's bucket applies to all.
+fn sharing(host: &str, quota: u32, counts: &[u32]) -> Vec<Fixture> {
+    let fixture = |(path, count): (usize, &u32)| {
+        let mut fixture = Fixture::new(quota);
+        fixture.upload.share_throttle(&RelayAddress::parse(&format!("wss://{host}/{path}")).unwrap());
+        fixture.push(*count);
+        fixture
+    };
+    counts.iter().enumerate().map(fixture).collect()
+}
+
+fn shared_round_trip(fixtures: &mut [Fixture]) {
+    fixtures.iter_mut().for_each(|fixture| _ = fixture.pump());
+    fixtures.iter_mut().for_each(|fixture| fixture.wait(ROUND_TRIP));
+    let mut bucket = (fixtures[0].tokens, fixtures[0].rejections);
+    for fixture in fixtures.iter_mut() {
+        (fixture.tokens, fixture.rejections) = bucket;
+        let ids: Vec<EventId> = fixture.upload.in_flight.keys().copied().collect();
+        ids.iter().for_each(|id| fixture.respond(id));
+        bucket = (fixture.tokens, fixture.rejections);
+    }
+    (fixtures[0].tokens, fixtures[0].rejections) = bucket;
+}
+
+#[test]
+fn uploads_to_one_host_use_its_quota_without_ten_consecutive_rejections() {
+    for quota in [1, 8, 13, 30, 100] {
+        for uploads in [2, 3, 12] {
+            let mut fixtures = sharing("quota.example", quota, &vec![quota; uploads]);
+            while fixtures.iter().any(|fixture| !fixture.upload.pending_ids.is_empty()) {
+                shared_round_trip(&mut fixtures);
+                assert!(fixtures[0].client.now() < 2 * uploads as u32 * MINUTE, "{quota}, {uploads}");
+            }
+            assert!(fixtures.iter().all(|fixture| fixture.upload.accepted_count == quota.into()));
+        }
+    }
+}
+
+#[test]
+fn upload_gets_its_turn_during_the_backlog_of_another() {
+    let mut fixtures = sharing("turns.example", 8, &[500, 0]);
+    (0..1_000).for_each(|_| shared_round_trip(&mut fixtures));
+    fixtures[1].push(1);
+    (0..700).for_each(|_| shared_round_trip(&mut fixtures));
+    assert_eq!(fixtures[1].upload.accepted_count, 1);
+}
+
+#[test]
+fn upload_without_responses_holds_up_the_others_only_briefly() {
+    let mut fixtures = sharing("silent.example", u32::MAX, &[10, 10]);
+    assert_eq!([fixtures[0].pump(), fixtures[1].pump()], [1, 0]);
+    assert!(fixtures[1].upload.deadline().is_some());
+    fixtures[1].wait(MINUTE / 10);
+    assert_eq!(fixtures[1].pump(), 1);
+}
+
+#[test]
+fn upload_starts_slowly_even_if_another_is_at_full_speed() {
+    let mut fixtures = sharing("fast.example", u32::MAX, &[1_000, 0]);
+    fixtures[0].burst(0);
+    fixtures[1].push(100);
+    assert_eq!(fixtures[1].pump(), 1);
 }

@@ -33,9 +33,8 @@ const RESPONSES_PER_WINDOW_INCREMENT: u32 = 16;
 pub(super) struct Throttle {
     /// The current index into `BACKOFF_STEPS_MS`, or `None` before the first rate limit.
     backoff_step: Option<usize>,
-    resume_at: Duration,
-    /// The end of the current backoff. Unlike `resume_at`, it is cleared when sending resumes.
-    pub paused_until: Option<Duration>,
+    /// The end of the latest backoff.
+    pub resume_at: Duration,
     /// When the current series of rate-limit rejections began.
     pub stalled_at: Duration,
     /// Responses, other than rate limits, to events sent since the latest backoff.
@@ -59,10 +58,6 @@ struct RefillStats {
 impl Throttle {
     pub(super) fn is_rate_limited(&self) -> bool {
         self.backoff_step.is_some()
-    }
-
-    pub(super) fn is_paused(&self, now: Duration) -> bool {
-        now < self.resume_at
     }
 
     pub(super) fn in_flight_max(&self) -> usize {
@@ -100,8 +95,8 @@ impl Throttle {
     /// The mean time per event, or the projected mean after the current backoff if that is higher.
     pub(super) fn time_per_event(&self) -> Option<Duration> {
         let RefillStats { since, responses, latest_responses } = self.refills?;
-        let measured = (self.stalled_at - since).checked_div(responses)?;
-        let least = (self.resume_at - since) / responses.saturating_add(latest_responses);
+        let measured = self.stalled_at.saturating_sub(since).checked_div(responses)?;
+        let least = self.resume_at.saturating_sub(since) / responses.saturating_add(latest_responses);
         Some(least.max(measured))
     }
 
@@ -128,17 +123,17 @@ impl Throttle {
         }
     }
 
-    /// Starts a backoff of at least `retry_delay`, and returns its length. Returns `None` if the
-    /// rejected event was sent before the previous backoff ended.
+    /// Starts a backoff of at least `retry_delay`, unless the rejected event was sent before the
+    /// previous backoff ended.
     pub(super) fn on_rate_limited(
         &mut self,
         sent_at: Duration,
         now: Duration,
         retry_delay: Option<Duration>,
-    ) -> Option<Duration> {
+    ) {
         self.consecutive_rejections += 1;
         if sent_at < self.resume_at {
-            return None;
+            return;
         }
         let responses = std::mem::take(&mut self.responses_since_backoff);
         if responses > 0 && self.is_rate_limited() {
@@ -160,8 +155,6 @@ impl Throttle {
             .max(retry_delay.unwrap_or_default());
         self.backoff_step = Some(backoff_step);
         self.resume_at = now + pause;
-        self.paused_until = Some(self.resume_at);
-        Some(pause)
     }
 
     fn record_refill(&mut self, latest_responses: u32, now: Duration) {

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
 use zeolite_client::{Connector, Hosts, SharedConnections};
 
 use super::connection::Connection;
@@ -42,8 +41,6 @@ pub type HostShare = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 pub struct Pool(Arc<Shared>);
 
 struct Shared {
-    /// The common time origin of the pool's state machines.
-    start: Instant,
     claims: Arc<Claims>,
     hosts: Arc<Hosts>,
     connections: SharedConnections,
@@ -90,7 +87,6 @@ impl Pool {
     /// Creates a pool with these socket and memory limits.
     pub fn new(budget: &Budget) -> Self {
         Self(Arc::new(Shared {
-            start: Instant::now(),
             claims: Arc::new(Claims::new(budget.memory_bytes_max / EVENT_MEMORY_SHARE_DIVISOR)),
             hosts: Arc::default(),
             connections: SharedConnections::default(),
@@ -134,10 +130,6 @@ impl Pool {
 
     pub(crate) fn hosts(&self) -> &Arc<Hosts> {
         &self.0.hosts
-    }
-
-    pub(super) fn start(&self) -> Instant {
-        self.0.start
     }
 
     pub(super) fn claims(&self) -> Arc<Claims> {

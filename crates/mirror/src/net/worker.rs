@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
-use zeolite_client::{Connector, IncomingBatch};
+use zeolite_client::{Connector, IncomingBatch, clock_origin};
 use zeolite_proto::{Event, EventId, Filter};
 
 use super::connection::{Connection, input};
@@ -177,6 +177,12 @@ impl<S: LocalStore> WorkerSetup<S> {
                 (Machine::between_relays(self.settings, seed), Some(connect(connector)), None)
             }
         };
+        if machine.settings().dir.is_up() {
+            machine.share_upload_throttle(Side::From, &self.upstream.address);
+        }
+        if let Some(relay) = &relay {
+            machine.share_upload_throttle(Side::Into, &relay.connector().address);
+        }
         if let Some(pool) = &self.pool {
             let own = self.session.as_ref().and_then(|session| session.claims.clone());
             machine.join_claim_table(own.unwrap_or_else(|| pool.claims()));
@@ -195,7 +201,7 @@ impl<S: LocalStore> WorkerSetup<S> {
         }
         Worker {
             machine,
-            start: self.pool.as_ref().map_or_else(Instant::now, Pool::start),
+            start: clock_origin(),
             upstream: connect(self.upstream),
             relay,
             store,
