@@ -50,5 +50,5 @@ pub use publisher::{PublishError, Published, Publisher};
 // Shared with the mirror, and not part of the stable API.
 #[doc(hidden)]
 pub use reconnect::{ReconnectPolicy, RelayRole};
-pub use refusal::{Refusal, Refused, denies_login, denies_negentropy, prefix};
+pub use refusal::{Refusal, Refused, denies_login, denies_negentropy, is_too_old, prefix};
 pub use upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome, UploadReason, clock_origin};

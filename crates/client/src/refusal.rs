@@ -146,6 +146,9 @@ const UNSUPPORTED_WORDS: &str = "\
 const INVALID_EVENT_WORDS: &str =
     "invalid delete, protected event, signature, vanished, not registered";
 
+/// How strfry, nostr-relay and khatru, zeolite and nostream, and rnostr name their age limits.
+const AGE_LIMIT_WORDS: &str = "too early, too old, in the past, must be newer than";
+
 /// Additional keywords that mark a `NOTICE` as an error.
 const ERROR_NOTICE_WORDS: &str = "\
     error, reject, refus, denied, not allowed, forbidden, cannot, can't, could not, too many, \
@@ -241,6 +244,17 @@ pub(crate) fn is_duplicate_or_outdated(text: &str) -> bool {
         || has_keyword(lower, "previously replaced")
 }
 
+/// Whether the text of an `OK false` names an age limit that applies to all authors.
+pub(crate) fn names_age_limit(text: &str) -> bool {
+    prefix(text) == "invalid" && has_keyword(&text.to_ascii_lowercase(), AGE_LIMIT_WORDS)
+}
+
+/// Whether the text of an `OK false` says that the event is too old, for an age limit or for zeolite's
+/// retention, which can depend on the author.
+pub fn is_too_old(text: &str) -> bool {
+    names_age_limit(text) || text.starts_with("blocked: older than this relay keeps")
+}
+
 /// Whether a `NOTICE`, received instead of an auth event's `OK`, rejects the authentication.
 pub fn denies_login(text: &str) -> bool {
     let lower = &text.to_ascii_lowercase();
@@ -325,6 +339,21 @@ mod tests {
             ("no", Final),
         ] {
             assert_eq!(Refusal::classify_ok(text), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_validation_error_names_an_age_limit_for_all_authors() {
+        for (text, expected) in [
+            ("invalid: created_at too early", [true, true]),
+            ("invalid: created_at is too far in the past", [true, true]),
+            ("invalid: 1500000000 is too old", [true, true]),
+            ("blocked: older than this relay keeps", [false, true]),
+            ("blocked: too old, unless you pay", [false, false]),
+            ("invalid: created_at too late", [false, false]),
+            ("invalid: event expired", [false, false]),
+        ] {
+            assert_eq!([names_age_limit(text), is_too_old(text)], expected, "{text}");
         }
     }
 

@@ -1,5 +1,6 @@
 //! Sending events to a relay, paced by its `OK`s.
 
+mod age_cutoffs;
 mod ephemerals;
 mod host_throttle;
 mod loss_tracker;
@@ -8,11 +9,13 @@ mod missing_ok;
 mod tests;
 mod throttle;
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
-use zeolite_proto::{Event, EventId, FromRelay, Kind, KindClass, TagStr, Timestamp};
+use zeolite_proto::{Event, EventId, FromRelay, Kind, KindClass, TagStr};
 
+use self::age_cutoffs::AgeCutoffs;
 use self::ephemerals::EphemeralSender;
 pub use self::host_throttle::clock_origin;
 use self::host_throttle::{HostThrottle, Load};
@@ -23,7 +26,7 @@ use crate::address::RelayAddress;
 use crate::client::{Action, Asker, Client, Ending};
 use crate::learned_limits::Knowledge;
 use crate::limits::QUEUED_EVENTS_MAX;
-use crate::refusal::{Refusal, Refused, is_duplicate_or_outdated, prefix};
+use crate::refusal::{Refusal, Refused, is_duplicate_or_outdated, names_age_limit, prefix};
 
 /// The initial in-flight window. Each `OK` grows it by one; the [`HostThrottle`] may allow fewer.
 const INITIAL_IN_FLIGHT_MAX: usize = 8;
@@ -107,6 +110,8 @@ pub enum UploadEvent {
 struct PendingEvent {
     event: Event,
     why_sent: UploadReason,
+    /// Whether the event waits behind live ones.
+    is_backlog: bool,
     sent_at: Duration,
     /// The event's position in the send order.
     sequence: u64,
@@ -127,6 +132,7 @@ impl PendingEvent {
         Self {
             event,
             why_sent,
+            is_backlog: why_sent == UploadReason::CatchUp,
             sent_at: Duration::ZERO,
             sequence: 0,
             bytes: 0,
@@ -176,9 +182,7 @@ pub struct Upload {
     resend_at: Option<Duration>,
     sent_count: u64,
     throttle: HostThrottle,
-    /// Per kind, the `created_at` and message of an id-less "too old" rejection. Events up to that
-    /// time are not sent.
-    too_old_cutoffs: HashMap<Kind, (Timestamp, String)>,
+    age_cutoffs: AgeCutoffs,
     reconnect_reason: Option<String>,
     loss_tracker: LossTracker,
     health: RelayHealth,
@@ -191,7 +195,7 @@ pub struct Upload {
     /// The outcome to give all remaining events, once the relay has proved to accept none.
     abort_outcome: Option<UploadOutcome>,
     ephemerals: EphemeralSender,
-    updates: VecDeque<UploadEvent>,
+    updates: VecDeque<(UploadEvent, Option<Event>)>,
 }
 
 impl Upload {
@@ -211,6 +215,11 @@ impl Upload {
     }
 
     pub fn poll(&mut self) -> Option<UploadEvent> {
+        self.poll_with_event().map(|(update, _)| update)
+    }
+
+    /// Like [`Self::poll`]. An [`UploadEvent::Done`] comes with its event, if that was ready to be sent.
+    pub fn poll_with_event(&mut self) -> Option<(UploadEvent, Option<Event>)> {
         self.updates.pop_front()
     }
 
@@ -231,9 +240,18 @@ impl Upload {
 
     /// Queues a live event, which no catch-up waits for. The caller must apply backpressure.
     pub fn push_event(&mut self, event: Event) {
-        if !self.is_sending(&event.id()) {
-            self.pending_ids.insert(event.id(), false);
-            self.enqueue(event, UploadReason::Live);
+        self.push_loaded(PendingEvent::new(event, UploadReason::Live));
+    }
+
+    /// Like [`Self::push_event`], for an event that may wait behind the live ones.
+    pub fn push_backlog(&mut self, event: Event) {
+        self.push_loaded(PendingEvent { is_backlog: true, ..PendingEvent::new(event, UploadReason::Live) });
+    }
+
+    fn push_loaded(&mut self, pending: PendingEvent) {
+        if !self.is_sending(&pending.event.id()) {
+            self.pending_ids.insert(pending.event.id(), false);
+            self.enqueue(pending);
         }
     }
 
@@ -246,11 +264,8 @@ impl Upload {
             && self.throttle.pause_left(client.now()).is_zero()
             && self.size_bound(event.json().len(), client.known()).is_none()
             && self.ephemerals.send(event, client);
-        self.updates.push_back(if is_sent {
-            UploadEvent::Sent
-        } else {
-            UploadEvent::EphemeralDropped
-        });
+        let update = if is_sent { UploadEvent::Sent } else { UploadEvent::EphemeralDropped };
+        self.updates.push_back((update, None));
         is_sent
     }
 
@@ -260,12 +275,18 @@ impl Upload {
             && self.bytes < times * self.limits.send_bytes_max
     }
 
-    fn enqueue(&mut self, event: Event, why_sent: UploadReason) {
-        if !may_republish(&event) {
-            return self.report_outcome(event.id(), why_sent, UploadOutcome::Protected);
+    fn enqueue(&mut self, pending: PendingEvent) {
+        if !may_republish(&pending.event) {
+            return self.report_outcome(pending.event.id(), pending.why_sent, UploadOutcome::Protected, None);
         }
-        self.bytes += event.record_bytes();
-        self.ready.push_back(PendingEvent::new(event, why_sent));
+        self.bytes += pending.event.record_bytes();
+        self.wait_in_line(pending);
+    }
+
+    /// Queues an event last, but a live one ahead of the backlog.
+    fn wait_in_line(&mut self, pending: PendingEvent) {
+        let ahead = self.ready.iter().rposition(|other| pending.is_backlog || !other.is_backlog);
+        self.ready.insert(ahead.map_or(0, |at| at + 1), pending);
     }
 
     /// Handles the result of [`Action::ReadEvents`]. `found` may cover only a prefix of `ids`.
@@ -277,19 +298,19 @@ impl Upload {
         for (id, event) in read.iter().zip(found) {
             match event {
                 _ if !self.loading_ids.remove(id) => {}
-                Some(event) => self.enqueue(event, UploadReason::CatchUp),
-                None => self.report_outcome(*id, UploadReason::CatchUp, UploadOutcome::Unread),
+                Some(event) => self.enqueue(PendingEvent::new(event, UploadReason::CatchUp)),
+                None => self.report_outcome(*id, UploadReason::CatchUp, UploadOutcome::Unread, None),
             }
         }
     }
 
-    fn report_outcome(&mut self, id: EventId, why_sent: UploadReason, outcome: UploadOutcome) {
+    fn report_outcome(&mut self, id: EventId, why_sent: UploadReason, outcome: UploadOutcome, event: Option<Event>) {
         self.catch_up_events -= usize::from(self.pending_ids.remove(&id) == Some(true));
         self.loss_tracker.forget(&id);
         if self.pending_ids.is_empty() {
             self.throttle.release(Load::default());
         }
-        self.updates.push_back(UploadEvent::Done { id, why_sent, outcome });
+        self.updates.push_back((UploadEvent::Done { id, why_sent, outcome }, event));
     }
 
     fn complete_event(
@@ -300,7 +321,7 @@ impl Upload {
     ) {
         client.note_gain();
         self.bytes -= pending.event.record_bytes();
-        self.report_outcome(pending.event.id(), pending.why_sent, outcome);
+        self.report_outcome(pending.event.id(), pending.why_sent, outcome, Some(pending.event.clone()));
     }
 
     pub fn is_sending(&self, id: &EventId) -> bool {
@@ -337,7 +358,6 @@ impl Upload {
     /// Clears the failure state, so that uploads to this relay are attempted again.
     pub fn renew(&mut self) {
         self.abort_outcome = None;
-        self.too_old_cutoffs.clear();
         self.blamed_streak = 0;
         self.notice_only_streak = 0;
     }
@@ -367,7 +387,7 @@ impl Upload {
         self.resend_unacked(client);
         if let Some(outcome) = self.abort_outcome.clone() {
             for id in std::mem::take(&mut self.queued_ids) {
-                self.report_outcome(id, UploadReason::CatchUp, outcome.clone());
+                self.report_outcome(id, UploadReason::CatchUp, outcome.clone(), None);
             }
             for pending in std::mem::take(&mut self.ready) {
                 self.complete_event(&pending, outcome.clone(), client);
@@ -375,9 +395,15 @@ impl Upload {
             return;
         }
         self.is_isolating &= self.is_asking();
+        if !self.pending_ids.is_empty() {
+            self.age_cutoffs.on_busy(client.now());
+        }
         let in_flight_max = self.throttle.reserve(self.load(client), client.now());
         self.send_ready(in_flight_max, client);
         self.throttle.release(self.load(client));
+        if self.pending_ids.is_empty() {
+            self.age_cutoffs.on_idle(client.now());
+        }
         match self.throttle.pause_left(client.now()) {
             Duration::ZERO => self.prefetch(client),
             pause if pause >= RELOAD_EVENTS_AFTER => self.unload(),
@@ -410,10 +436,8 @@ impl Upload {
             && self.in_flight.len() < in_flight_max
             && let Some(pending) = self.ready.pop_front()
         {
-            if let Some((until, text)) = self.too_old_cutoffs.get(&pending.event.kind())
-                && pending.event.created_at() <= *until
-            {
-                self.complete_event(&pending, UploadOutcome::Refused(text.clone()), client);
+            if let Some(text) = self.age_cutoffs.rejection(&pending.event) {
+                self.complete_event(&pending, UploadOutcome::Refused(text.to_owned()), client);
                 continue;
             }
             let id = pending.event.id();
@@ -447,7 +471,7 @@ impl Upload {
                 return self.put_in_flight(canary, message, client);
             }
             self.put_in_flight(pending, message, client);
-            self.updates.push_back(UploadEvent::Sent);
+            self.updates.push_back((UploadEvent::Sent, None));
         }
     }
 
@@ -500,7 +524,7 @@ impl Upload {
         };
         let Some(pending) = self.in_flight.remove(id) else {
             if self.ephemerals.handle_ok(id, &outcome, client) {
-                self.updates.push_back(UploadEvent::EphemeralAnswered(outcome));
+                self.updates.push_back((UploadEvent::EphemeralAnswered(outcome), None));
             }
             return;
         };
@@ -554,13 +578,20 @@ impl Upload {
         if pending.event.kind().class() == KindClass::Replaceable {
             self.ready.push_front(pending);
         } else {
-            self.ready.push_back(pending);
+            self.wait_in_line(pending);
         }
     }
 
     fn on_rejected(&mut self, mut pending: PendingEvent, refused: Refused, client: &mut Client) {
         if refused.kind == Refusal::RateLimited {
             return self.on_rate_limited(pending, refused, client);
+        }
+        if names_age_limit(&refused.text) && self.age_cutoffs.raise(&pending.event, &refused.text) {
+            // Try this kind newest first, so that its next rejection settles all the rest.
+            let kind = pending.event.kind();
+            self.ready.make_contiguous().sort_by_key(|PendingEvent { event, is_backlog, .. }| {
+                (*is_backlog, Reverse((event.kind() == kind).then(|| event.created_at())))
+            });
         }
         if refused.kind == Refusal::Failed
             && pending.accepted_at_last_failure != Some(self.accepted_count)
@@ -578,7 +609,7 @@ impl Upload {
             if was_free {
                 self.in_flight_max = (self.in_flight_max / 2).max(1);
             }
-            return self.ready.push_back(pending);
+            return self.wait_in_line(pending);
         };
         let outcome = match kind {
             Refusal::TooLarge => UploadOutcome::TooLarge { bytes: pending.bytes, text: Some(text) },

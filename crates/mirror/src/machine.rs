@@ -210,7 +210,7 @@ impl Machine {
             while let Some(effect) = self.peer.next_effect() {
                 match &mut self.into {
                     Some(into) if effect.is_local() => {
-                        into.execute(effect);
+                        into.execute(effect, &self.transfers.inbox);
                         self.needs_advance = true;
                     }
                     _ => return Some((Side::From, effect)),

@@ -49,16 +49,12 @@ impl Upload {
 
     /// Handles an `OK false` without an event id. It is attributable only if one event is in
     /// flight; otherwise events are resent, starting with the oldest alone. nostr-relay doubles its
-    /// response delay (from 2 s) after each one, so we reconnect and skip events that are certain
-    /// to fail.
+    /// response delay (from 2 s) after each one, so we reconnect.
     pub(super) fn on_rejection_without_id(&mut self, text: &str, client: &mut Client) {
         let Some(event) = self.in_flight.values().next().map(|it| it.event.clone()) else {
             return;
         };
         if self.in_flight.len() == 1 && !self.ephemerals.has_in_flight() {
-            if text.ends_with("is too old") {
-                self.too_old_cutoffs.insert(event.kind(), (event.created_at(), text.to_owned()));
-            }
             self.take_answer(&event.id(), false, text, client);
         }
         let mut unanswered = self.take_in_flight(Duration::MAX);
@@ -76,7 +72,7 @@ impl Upload {
         }
         if self.throttle.is_rate_limited() {
             let skipped = self.take_in_flight(self.last_acked_sent_at);
-            return self.ready.extend(skipped);
+            return skipped.into_iter().for_each(|pending| self.wait_in_line(pending));
         }
         let in_flight = self.in_flight.values();
         let mut skipped: Vec<&PendingEvent> =
@@ -84,7 +80,7 @@ impl Upload {
         skipped.sort_by_key(|pending| pending.event.id());
         for pending in skipped.into_iter().take(RESEND_BATCH_MAX) {
             client.send(pending.event.message());
-            self.updates.push_back(UploadEvent::Sent);
+            self.updates.push_back((UploadEvent::Sent, None));
         }
     }
 
@@ -138,7 +134,7 @@ impl Upload {
                 Refusal::Final if is_repeated => Refusal::Final,
                 _ if is_repeated => Refusal::Failed,
                 _ => {
-                    self.ready.push_back(pending);
+                    self.wait_in_line(pending);
                     continue;
                 }
             };

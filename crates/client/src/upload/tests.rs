@@ -93,7 +93,7 @@ impl Fixture {
         let created_at = self.upload.in_flight[id].event.created_at().0;
         if created_at <= self.too_old_until || (self.has_invalid && created_at.is_multiple_of(2)) {
             self.invalid += 1;
-            self.upload.take_answer(id, false, "invalid: too old", &mut self.client);
+            self.upload.take_answer(id, false, "invalid: not allowed", &mut self.client);
         } else if self.tokens >= 1.0 {
             self.tokens -= 1.0;
             self.rejections = 0;

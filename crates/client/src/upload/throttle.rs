@@ -6,8 +6,8 @@
 //! Some relays ban a client at its tenth rejection in a row. A limit that shows during the slow start costs at most
 //! nine: the seven events in flight, and two retries before a pause of a whole minute.
 //!
-//! Invalid events do not end the slow start: uploads run oldest first, and a relay may reject hundreds as too old
-//! before its limiter sees one. Duplicates do count, or a repeated import would stay at seven events per round trip.
+//! Invalid events do not end the slow start: a relay may reject hundreds of them before its limiter
+//! sees one. Duplicates do count, or a repeated import would stay at seven events per round trip.
 
 use std::time::Duration;
 

@@ -24,7 +24,7 @@ use super::recent_ids::RecentIds;
 use super::results::verdict::Observation;
 use super::set_check::{SetCheck, SetVerdict};
 use super::transfers::read_back::ReadBack;
-use super::transfers::{deleted_as_superseded, rejection_label};
+use super::transfers::{IngestQueue, deleted_as_superseded, rejection_label};
 use crate::settings::Settings;
 
 /// Consecutive connections without progress that are retried transparently. After that, the machine
@@ -178,7 +178,7 @@ impl DestinationRelay {
     }
 
     /// Executes an effect that is addressed to the local side.
-    pub(super) fn execute(&mut self, effect: Effect) {
+    pub(super) fn execute(&mut self, effect: Effect, inbox: &IngestQueue) {
         match effect {
             Effect::FollowLocal => {
                 self.is_following = true;
@@ -189,9 +189,13 @@ impl DestinationRelay {
                 for event in events {
                     if self.failed.contains(&event.id()) {
                         self.outcomes.push((event.id(), Outcome::Failed));
-                    } else {
-                        self.read_back.classify(&event);
+                        continue;
+                    }
+                    self.read_back.classify(&event);
+                    if inbox.is_live(&event.id()) {
                         self.peer.upload.push_event(event);
+                    } else {
+                        self.peer.upload.push_backlog(event);
                     }
                 }
             }

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use zeolite_proto::{Event, EventId, Outcome, Prefix, Timestamp};
 
-pub(super) use self::ingest_queue::Origin;
-use self::ingest_queue::{Entry, IngestQueue};
+use self::ingest_queue::Entry;
+pub(super) use self::ingest_queue::{IngestQueue, Origin};
 pub(super) use self::ledger::{Ledger, Mark};
 use self::read_back::ReadBack;
 use self::restore_delivery::{Delivery, SharedDelivery};

@@ -388,7 +388,7 @@ impl Comparing {
 
     fn handle_step(
         &mut self,
-        Differences { next, have, need }: Differences,
+        Differences { next, have, mut need }: Differences,
         ctx: &mut Context<'_>,
     ) {
         let Some(comparison) = &mut self.comparison else { return };
@@ -421,6 +421,10 @@ impl Comparing {
         if comparison.task.rounds > 0 {
             ctx.transfers.allow_refetch(&need);
         }
+        if !ctx.transfers.has_store {
+            // These are uploaded to the `--into` relay, so take the newest first.
+            need.reverse();
+        }
         let down = ctx.transfers.fetch(&need, ctx.peer);
         comparison.differs |= down.differs;
         comparison.is_truncated |= down.is_truncated;
@@ -432,7 +436,7 @@ impl Comparing {
         if has_more {
             comparison.unsent.extend(have);
         }
-        if comparison.check.is_none() || comparison.unsent.len() > self.unsent_ids_max {
+        if comparison.unsent.len() > self.unsent_ids_max {
             comparison.upload_missing(ctx);
         }
         comparison.is_answered = ctx.peer.session.is_answered();

@@ -2,6 +2,8 @@
 //! looked up by id, and sent if missing. The cost therefore scales with the local set rather than
 //! with the upstream's history.
 
+use std::collections::VecDeque;
+
 use zeolite_proto::EventId;
 
 use super::context::{Context, LocalFailureCounter, RoundOutcome};
@@ -19,9 +21,10 @@ pub(super) struct Uploading {
     /// A stack of the windows whose local ids have yet to be listed.
     waiting: Vec<Window>,
     listing: Option<(ComparisonId, Window)>,
-    /// Local ids still to be looked up at the upstream, and ids found to be missing there.
+    /// A stack of the local ids still to be looked up at the upstream, with the newest on top.
     unknown: Vec<EventId>,
-    absent: Vec<EventId>,
+    /// The ids found to be missing there, in the same order.
+    absent: VecDeque<EventId>,
     /// Whether a restore has started verifying the events that the upstream accepted.
     has_read_back: bool,
     /// The upstream rejects lookups by id, so every event is sent.
@@ -40,7 +43,7 @@ impl Uploading {
             windows,
             listing: None,
             unknown: Vec::new(),
-            absent: Vec::new(),
+            absent: VecDeque::new(),
             has_read_back: false,
             rejects_lookups: false,
             presence: (!is_restore).then(PresenceCheck::default),
@@ -51,7 +54,7 @@ impl Uploading {
     /// Makes as much progress as possible. Returns true once the stage is finished.
     pub(super) fn pump(&mut self, ctx: &mut Context<'_>) -> bool {
         if self.rejects_lookups {
-            self.absent.append(&mut self.unknown);
+            self.absent.extend(self.unknown.drain(..).rev());
         }
         while let Some(id) = self.unknown.last()
             && ctx.peer.lookup.push(*id)
@@ -59,7 +62,7 @@ impl Uploading {
             self.unknown.pop();
         }
         while ctx.peer.has_room()
-            && let Some(id) = self.absent.pop()
+            && let Some(id) = self.absent.pop_front()
         {
             // Clear the `SeenLive` marks: the lookup results are newer than any live upload.
             ctx.transfers.begin_comparison();
@@ -150,7 +153,7 @@ impl Uploading {
                     check.on_lookup(id, false, ctx);
                 }
                 ctx.transfers.with_delivery(|delivery| delivery.record_absent(id));
-                self.absent.push(id);
+                self.absent.push_back(id);
             }
             DownloadEvent::Settled { .. } => {}
             DownloadEvent::Unserved(ids, _) => {

@@ -62,6 +62,8 @@ pub(in crate::machine) enum DownloadEvent {
 struct PendingId {
     id: EventId,
     misses: u8,
+    /// The id's position in its batch, before that was sorted.
+    place: usize,
 }
 
 /// One `REQ` in flight.
@@ -77,8 +79,12 @@ struct Batch {
 }
 
 impl Batch {
+    /// The ids whose events have not been received, in the order in which they were queued.
     fn missing(&self) -> impl DoubleEndedIterator<Item = PendingId> {
-        self.ids.iter().filter(|(_, came)| !came).map(|(missed, _)| *missed)
+        let missing = self.ids.iter().filter(|(_, came)| !came);
+        let mut missing: Vec<_> = missing.map(|(missed, _)| *missed).collect();
+        missing.sort_unstable_by_key(|missed| missed.place);
+        missing.into_iter()
     }
 }
 
@@ -271,14 +277,14 @@ impl Download {
             let next = if is_retry {
                 self.missed.pop_front()
             } else {
-                self.unrequested.pop_front().map(|id| PendingId { id, misses: 0 })
+                self.unrequested.pop_front().map(|id| PendingId { id, misses: 0, place: 0 })
             };
             let Some(missed) = next else { break };
             match claimant
                 .as_ref()
                 .map_or(ClaimStatus::Free, |claimant| claimant.claim(&missed.id, now))
             {
-                ClaimStatus::Free => ids.push((missed, false)),
+                ClaimStatus::Free => ids.push((PendingId { place: ids.len(), ..missed }, false)),
                 ClaimStatus::Claimed => self.defer(missed, is_retry, now),
                 status => self.record_fetched_elsewhere(missed.id, status),
             }
@@ -372,7 +378,7 @@ impl Download {
             return false;
         }
         if let Some(batch) =
-            self.batches.iter().find(|it| it.missing().any(|missed| missed.id == id))
+            self.batches.iter().find(|it| it.ids.iter().any(|(missed, came)| missed.id == id && !came))
         {
             return self.handle_event(batch.request, event, client);
         }
@@ -456,9 +462,9 @@ impl Download {
             _ if self.served < RELIABLE_EVENTS_MIN => MISSES_MAX_UNRELIABLE,
             _ => MISSES_MAX,
         };
-        for PendingId { id, misses } in batch.missing() {
+        for PendingId { id, misses, place } in batch.missing() {
             if misses + 1 < misses_max {
-                self.missed.push_back(PendingId { id, misses: misses + 1 });
+                self.missed.push_back(PendingId { id, misses: misses + 1, place });
             } else {
                 self.wanted.remove(&id);
                 self.events.push_back(DownloadEvent::Withheld(id));

@@ -79,6 +79,10 @@ impl IngestQueue {
         self.awaiting_outcome.contains_key(id)
     }
 
+    pub(in crate::machine) fn is_live(&self, id: &EventId) -> bool {
+        self.awaiting_outcome.get(id).is_some_and(|entry| entry.origin == Origin::Live)
+    }
+
     /// Removes an event once it has an outcome. Returns `None` if it was not pending.
     pub(super) fn remove(&mut self, id: &EventId) -> Option<Entry> {
         let entry = self.awaiting_outcome.remove(id)?;

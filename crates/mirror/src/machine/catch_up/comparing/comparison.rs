@@ -71,7 +71,9 @@ impl Comparison {
         }
     }
 
+    /// Uploads newest first. Each round of a comparison finds its ids oldest first.
     pub(super) fn upload_missing(&mut self, ctx: &mut Context<'_>) {
+        self.unsent.reverse();
         let up = ctx.transfers.send_unlisted(&std::mem::take(&mut self.unsent), ctx.peer);
         if up.differs && self.task.rounds == 0 {
             self.check.iter_mut().for_each(SetCheck::record_upload);
