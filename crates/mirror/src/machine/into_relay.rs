@@ -275,7 +275,7 @@ impl DestinationRelay {
             // This cannot occur: only the upstream's downloads use the claim table.
             PeerEvent::Download(DownloadEvent::Settled { .. }) => {}
             PeerEvent::Upload(UploadEvent::Done { id, outcome: fate, .. }) => {
-                self.handle_upload_outcome(id, deleted_as_superseded(fate))
+                self.handle_upload_outcome(id, fate)
             }
             PeerEvent::Lookup(event) => self.read_back.handle_lookup(event),
             PeerEvent::Page(event) => self.handle_page(event),
@@ -309,6 +309,7 @@ impl DestinationRelay {
 
     fn handle_upload_outcome(&mut self, id: EventId, fate: UploadOutcome) {
         self.events.extend(rejection_label(&fate).map(DestinationEvent::Refusal));
+        let fate = deleted_as_superseded(fate);
         let blocked = || Outcome::Blocked(Reason::blocked("the relay refuses it"));
         let outcome = match fate {
             UploadOutcome::Accepted => {

@@ -57,6 +57,7 @@ pub(super) fn totals(mirrors: &[MirrorOutcome]) -> String {
 /// The counts that `--verbose` adds.
 pub(super) fn details(mirror: &MirrorOutcome) -> Vec<String> {
     let counts = &mirror.summary.counts;
+    let deleted = counts.refused_there.get("deleted").copied().unwrap_or(0);
     let mut lines = rows(&[
         (counts.received, "received"),
         (counts.stored, "stored"),
@@ -64,7 +65,7 @@ pub(super) fn details(mirror: &MirrorOutcome) -> Vec<String> {
         (counts.ephemeral, "ephemeral, forwarded"),
         (counts.unasked, "not requested, dropped"),
         (counts.sent, "sent"),
-        (counts.accepted_duplicate, "already on the upstream"),
+        (counts.accepted_duplicate.saturating_sub(deleted), "already on the upstream"),
         (counts.rounds, noun(counts.rounds, "NIP-77 round", "NIP-77 rounds")),
         (counts.pages, noun(counts.pages, "page", "pages")),
     ]);

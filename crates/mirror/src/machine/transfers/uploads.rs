@@ -146,13 +146,14 @@ impl Transfers {
         match event {
             UploadEvent::Sent => self.counts.sent += 1,
             UploadEvent::EphemeralDropped => self.counts.ephemeral_dropped += 1,
-            UploadEvent::EphemeralAnswered(outcome) => self.count_outcome(&outcome),
+            UploadEvent::EphemeralAnswered(outcome) => self.count_outcome(&outcome, rejection_label(&outcome)),
             UploadEvent::Done { id, why_sent, outcome } => {
+                let label = rejection_label(&outcome);
                 let outcome = deleted_as_superseded(outcome);
                 if self.ledger.is_upload_final(&id) && !self.record_retry(&id, &outcome, peer) {
                     return None;
                 }
-                self.count_outcome(&outcome);
+                self.count_outcome(&outcome, label);
                 self.with_delivery(|delivery| delivery.record_outcome(id, &outcome));
                 self.mark_outcome(&id, why_sent, &outcome);
                 return match outcome {
@@ -212,14 +213,14 @@ impl Transfers {
         self.ledger.refused_sample.add(id, reason);
     }
 
-    fn count_outcome(&mut self, outcome: &UploadOutcome) {
+    fn count_outcome(&mut self, outcome: &UploadOutcome, label: Option<&'static str>) {
         let counts = &mut self.counts;
         match outcome {
             UploadOutcome::Accepted => counts.accepted += 1,
             UploadOutcome::Duplicate | UploadOutcome::Superseded => counts.accepted_duplicate += 1,
-            _ => counts.refused += u64::from(rejection_label(outcome).is_some()),
+            _ => counts.refused += u64::from(label.is_some()),
         }
-        if let Some(word) = rejection_label(outcome) {
+        if let Some(word) = label {
             *counts.refused_there.entry(word).or_default() += 1;
             // `up_plugin` rejected the event, so it was never sent.
             counts.sent = counts.sent.saturating_sub(u64::from(word == "policy"));
@@ -273,11 +274,12 @@ impl Transfers {
     }
 }
 
+fn reports_deletion(text: &str) -> bool {
+    text.starts_with("deleted:") || DELETED_SUFFIXES.iter().any(|it| text.ends_with(it))
+}
+
 /// Maps the rejection of an author-deleted event to `Superseded`, so that it is not a failure.
 pub(in crate::machine) fn deleted_as_superseded(outcome: UploadOutcome) -> UploadOutcome {
-    let reports_deletion = |text: &str| {
-        text.starts_with("deleted:") || DELETED_SUFFIXES.iter().any(|it| text.ends_with(it))
-    };
     match outcome {
         UploadOutcome::Refused(text) if reports_deletion(&text) => UploadOutcome::Superseded,
         outcome => outcome,
@@ -288,6 +290,7 @@ pub(in crate::machine) fn deleted_as_superseded(outcome: UploadOutcome) -> Uploa
 pub(in crate::machine) fn rejection_label(outcome: &UploadOutcome) -> Option<&'static str> {
     match outcome {
         UploadOutcome::Superseded => Some("duplicate"),
+        UploadOutcome::Refused(text) if reports_deletion(text) => Some("deleted"),
         UploadOutcome::Protected => Some("protected"),
         UploadOutcome::TooLarge { text, .. } => Some(text.as_deref().map_or("too-large", prefix)),
         UploadOutcome::Refused(text)
