@@ -16,7 +16,9 @@ use crate::data::table::{Row, Table, format_count, megabytes};
 use crate::testbed::corpus::Ids;
 
 const DUPLICATION_MAX: f64 = 1.2;
-const RESTART_PERCENT_MAX: f64 = 1.0;
+
+/// A second run compares many ranges again, since the events from other upstreams count as local changes.
+const RESTART_PERCENT_MAX: f64 = 8.0;
 
 /// Number of notes to publish while the collector is following live.
 const LIVE_NOTES: usize = 200;
