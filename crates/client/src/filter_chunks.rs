@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
-use zeolite_proto::Filter;
+use zeolite_proto::{Filter, Kind};
 
-use crate::kind_rules::{KindRules, is_rare};
+use crate::kind_rules::{KindRules, is_rare, split_off_rare};
 
 /// A list length that nearly every relay accepts without truncating it.
 const DEFAULT_LIST_LEN_MAX: usize = 100;
@@ -142,6 +142,17 @@ impl ListLimits {
     /// Splits `filter` into chunks within the limits that together match the same stored events.
     pub fn split(self, filter: &Filter) -> Vec<Filter> {
         self.kind_rules.split(filter).iter().flat_map(|part| self.split_lists(part)).collect()
+    }
+
+    /// Like [`Self::split`], for a generated list of up to thousands of kinds. As when a relay
+    /// requires `kinds`, each private kind gets its own chunk and the rare ones go in long lists.
+    #[doc(hidden)]
+    pub fn split_generated(mut self, filter: &Filter) -> Vec<Filter> {
+        self.kind_rules.needs_kinds = true;
+        let (usual, rare) = split_off_rare(filter.kinds.as_deref().unwrap_or_default());
+        let lists = [usual].into_iter().chain(rare).filter(|kinds| !kinds.is_empty());
+        let with_kinds = |kinds: Vec<Kind>| Filter { kinds: Some(kinds.into()), ..filter.clone() };
+        lists.flat_map(|kinds| self.split(&with_kinds(kinds))).collect()
     }
 
     fn split_lists(self, filter: &Filter) -> Vec<Filter> {

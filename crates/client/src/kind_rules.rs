@@ -88,6 +88,17 @@ impl KindRules {
     }
 }
 
+/// Splits a generated list of kinds into the usual ones, and lists of rare ones that [`is_rare`] recognises.
+pub(crate) fn split_off_rare(kinds: &[Kind]) -> (Vec<Kind>, Vec<Vec<Kind>>) {
+    let (usual, rare): (Vec<Kind>, Vec<Kind>) =
+        kinds.iter().partition(|kind| is_common(**kind) || PRIVATE_KINDS.contains(kind));
+    if rare.len() <= RARE_KINDS_PER_LIST / 2 {
+        return (kinds.to_vec(), Vec::new());
+    }
+    let list_len = rare.len().div_ceil(rare.len().div_ceil(RARE_KINDS_PER_LIST));
+    (usual, rare.chunks(list_len).map(<[Kind]>::to_vec).collect())
+}
+
 fn is_common(Kind(kind): Kind) -> bool {
     COMMON_KINDS.contains(&kind) || COMMON_KIND_RANGES.iter().any(|range| range.contains(&kind))
 }

@@ -4,6 +4,7 @@
 //! Above it, the oldest are evicted first, followed by new events in arrival order. Removed events
 //! are rejected if they arrive again, so that mirrors don't keep refetching them.
 
+mod cutoffs;
 #[cfg(test)]
 mod tests;
 
@@ -20,7 +21,6 @@ use crate::limits::{
     EVICTION_SLACK_DIVISOR, NEW_EVENT_AGE_S_MAX, RETENTION_FILTER_AUTHORS_MAX,
     RETENTION_FILTER_KINDS_MAX, WATERMARK_RESET_DIVISOR,
 };
-use crate::user_data;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Retention {
@@ -81,7 +81,7 @@ impl Retention {
         if matches!(kind, Kind::DELETION | Kind::VANISH) {
             return Fate::Kept;
         }
-        match self.rules.iter().position(|rule| rule.matches(kind, &author)) {
+        match self.rules.iter().position(|rule| rule.matches(kind, Some(&author))) {
             None if kind.class() == KindClass::Replaceable => Fate::Kept,
             None => Fate::Free,
             Some(at) => match self.rules[at].age_s_max {
@@ -100,13 +100,14 @@ impl Retention {
 
     /// Like [`Self::exempts`], but false for replaceable events that no rule matches.
     pub fn keeps_for_good(&self, event: EventRef<'_>) -> bool {
-        let has_rule = || self.rules.iter().any(|rule| rule.matches(event.kind(), &event.pubkey()));
+        let has_rule =
+            || self.rules.iter().any(|rule| rule.matches(event.kind(), Some(&event.pubkey())));
         self.exempts(event) && (event.kind().class() != KindClass::Replaceable || has_rule())
     }
 
     /// Whether the first rule that matches the event keeps it permanently.
     pub fn has_keeping_rule(&self, event: EventRef<'_>) -> bool {
-        let rule = self.rules.iter().find(|rule| rule.matches(event.kind(), &event.pubkey()));
+        let rule = self.rules.iter().find(|rule| rule.matches(event.kind(), Some(&event.pubkey())));
         rule.is_some_and(|rule| rule.age_s_max.is_none())
     }
 
@@ -114,18 +115,10 @@ impl Retention {
     /// eviction watermark. It doesn't apply to new events, or to profiles, lists and other user
     /// data, which stay for as long as their author is active.
     pub fn refuses(&self, event: EventRef<'_>, now: Timestamp, floor: Option<Timestamp>) -> bool {
-        if (self.rules.is_empty() && floor.is_none()) || event.kind().is_ephemeral() {
+        if self.rules.is_empty() && floor.is_none() {
             return false;
         }
-        match self.fate(event, now) {
-            Fate::Kept => false,
-            Fate::Free if event.kind().class() == KindClass::Replaceable => false,
-            Fate::Free if user_data::group(event.kind()).is_some() => false,
-            Fate::Free => {
-                floor.is_some_and(|floor| event.created_at() <= floor) && !is_new(event, now)
-            }
-            Fate::TooOld(_) => true,
-        }
+        event.created_at() < self.oldest_accepted(event.kind(), Some(&event.pubkey()), now, floor)
     }
 
     /// How many bytes to evict when non-exempt events occupy `bytes`. Zero within the size limit;
@@ -144,7 +137,10 @@ impl Retention {
 }
 
 impl RetentionRule {
-    fn matches(&self, kind: Kind, author: &PubKey) -> bool {
+    /// An `author` of `None` stands for someone whom the rule does not name.
+    fn matches(&self, kind: Kind, author: Option<&PubKey>) -> bool {
+        let is_in =
+            |authors: &BTreeSet<PubKey>| author.is_some_and(|author| authors.contains(author));
         let is_of_kinds = if self.kinds.is_empty() {
             self.age_s_max.is_none() || kind.class() != KindClass::Replaceable
         } else {
@@ -152,8 +148,8 @@ impl RetentionRule {
         };
         is_of_kinds
             && !ranges_contain(&self.except_kinds, kind)
-            && (self.authors.is_empty() || self.authors.contains(author))
-            && !self.except_authors.contains(author)
+            && (self.authors.is_empty() || is_in(&self.authors))
+            && !is_in(&self.except_authors)
     }
 
     /// Fails if the rule is empty, or sets a maximum age for a kind that is always kept.
