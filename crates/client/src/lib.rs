@@ -51,4 +51,6 @@ pub use publisher::{PublishError, Published, Publisher};
 #[doc(hidden)]
 pub use reconnect::{ReconnectPolicy, RelayRole};
 pub use refusal::{Refusal, Refused, denies_login, denies_negentropy, is_too_old, prefix};
-pub use upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome, UploadReason, clock_origin};
+pub use upload::{
+    SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome, UploadReason, clock_origin,
+};

@@ -59,7 +59,8 @@ pub struct Publisher {
 impl Publisher {
     /// Starts connecting in the background. Must be called within a tokio runtime.
     pub fn new(connector: Connector) -> Self {
-        let policy = ReconnectPolicy::new(RelayRole::Published, connector.connect_timeout(), false, JITTER);
+        let policy =
+            ReconnectPolicy::new(RelayRole::Published, connector.connect_timeout(), false, JITTER);
         let mut upload = Upload::new(UPLOAD_LIMITS, JITTER);
         upload.share_throttle(&connector.address);
         let mut connection = Connection::new(connector, true);

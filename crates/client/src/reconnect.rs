@@ -191,11 +191,17 @@ impl ReconnectPolicy {
             }
             (_, RelayRole::Published) => is_transient.then_some(self.timeout),
             (DialFailure::Forbidden | DialFailure::Denied | DialFailure::Moved(_), _) => None,
-            (DialFailure::Busy(pause), RelayRole::Collected { .. }) if *pause > self.timeout => None,
-            _ if self.is_persistent() || (is_transient && self.is_essential()) => Some(self.timeout),
+            (DialFailure::Busy(pause), RelayRole::Collected { .. }) if *pause > self.timeout => {
+                None
+            }
+            _ if self.is_persistent() || (is_transient && self.is_essential()) => {
+                Some(self.timeout)
+            }
             (DialFailure::Busy(_), _) => Some(BUSY_RETRY_PERIOD),
             (_, RelayRole::Followed | RelayRole::Sole) => Some(STARTUP_RETRY_PERIOD),
-            (_, RelayRole::Collected { is_listed: true, .. }) if !is_transient => Some(Duration::ZERO),
+            (_, RelayRole::Collected { is_listed: true, .. }) if !is_transient => {
+                Some(Duration::ZERO)
+            }
             (_, RelayRole::Collected { .. }) => Some(SHORT_RETRY_PERIOD),
         }
     }
@@ -219,7 +225,11 @@ mod tests {
         ReconnectPolicy::new(role, Duration::from_secs(timeout_s), timeout_s > 30, 1.0)
     }
 
-    fn seconds_of_retries(policy: &mut ReconnectPolicy, failure: &DialFailure, is_transient: bool) -> u64 {
+    fn seconds_of_retries(
+        policy: &mut ReconnectPolicy,
+        failure: &DialFailure,
+        is_transient: bool,
+    ) -> u64 {
         let mut now = Duration::ZERO;
         while policy.on_dial_failed(failure, is_transient, now) {
             now += policy.next_delay(now);

@@ -246,7 +246,8 @@ pub(crate) fn is_duplicate_or_outdated(text: &str) -> bool {
 
 /// Whether the text of an `OK false` names an age limit that applies to all authors.
 pub(crate) fn names_age_limit(text: &str) -> bool {
-    prefix(text) == "invalid" && has_keyword(&text.to_ascii_lowercase(), AGE_LIMIT_WORDS)
+    (prefix(text) == "invalid" || text.starts_with("rejected: created_at"))
+        && has_keyword(&text.to_ascii_lowercase(), AGE_LIMIT_WORDS)
 }
 
 /// Whether the text of an `OK false` says that the event is too old, for an age limit or for zeolite's
@@ -348,6 +349,7 @@ mod tests {
             ("invalid: created_at too early", [true, true]),
             ("invalid: created_at is too far in the past", [true, true]),
             ("invalid: 1500000000 is too old", [true, true]),
+            ("rejected: created_at is more than 86400 seconds in the past", [true, true]),
             ("blocked: older than this relay keeps", [false, true]),
             ("blocked: too old, unless you pay", [false, false]),
             ("invalid: created_at too late", [false, false]),

@@ -245,7 +245,10 @@ impl Upload {
 
     /// Like [`Self::push_event`], for an event that may wait behind the live ones.
     pub fn push_backlog(&mut self, event: Event) {
-        self.push_loaded(PendingEvent { is_backlog: true, ..PendingEvent::new(event, UploadReason::Live) });
+        self.push_loaded(PendingEvent {
+            is_backlog: true,
+            ..PendingEvent::new(event, UploadReason::Live)
+        });
     }
 
     fn push_loaded(&mut self, pending: PendingEvent) {
@@ -277,7 +280,12 @@ impl Upload {
 
     fn enqueue(&mut self, pending: PendingEvent) {
         if !may_republish(&pending.event) {
-            return self.report_outcome(pending.event.id(), pending.why_sent, UploadOutcome::Protected, None);
+            return self.report_outcome(
+                pending.event.id(),
+                pending.why_sent,
+                UploadOutcome::Protected,
+                None,
+            );
         }
         self.bytes += pending.event.record_bytes();
         self.wait_in_line(pending);
@@ -299,12 +307,20 @@ impl Upload {
             match event {
                 _ if !self.loading_ids.remove(id) => {}
                 Some(event) => self.enqueue(PendingEvent::new(event, UploadReason::CatchUp)),
-                None => self.report_outcome(*id, UploadReason::CatchUp, UploadOutcome::Unread, None),
+                None => {
+                    self.report_outcome(*id, UploadReason::CatchUp, UploadOutcome::Unread, None)
+                }
             }
         }
     }
 
-    fn report_outcome(&mut self, id: EventId, why_sent: UploadReason, outcome: UploadOutcome, event: Option<Event>) {
+    fn report_outcome(
+        &mut self,
+        id: EventId,
+        why_sent: UploadReason,
+        outcome: UploadOutcome,
+        event: Option<Event>,
+    ) {
         self.catch_up_events -= usize::from(self.pending_ids.remove(&id) == Some(true));
         self.loss_tracker.forget(&id);
         if self.pending_ids.is_empty() {
@@ -321,7 +337,12 @@ impl Upload {
     ) {
         client.note_gain();
         self.bytes -= pending.event.record_bytes();
-        self.report_outcome(pending.event.id(), pending.why_sent, outcome, Some(pending.event.clone()));
+        self.report_outcome(
+            pending.event.id(),
+            pending.why_sent,
+            outcome,
+            Some(pending.event.clone()),
+        );
     }
 
     pub fn is_sending(&self, id: &EventId) -> bool {
@@ -589,9 +610,11 @@ impl Upload {
         if names_age_limit(&refused.text) && self.age_cutoffs.raise(&pending.event, &refused.text) {
             // Try this kind newest first, so that its next rejection settles all the rest.
             let kind = pending.event.kind();
-            self.ready.make_contiguous().sort_by_key(|PendingEvent { event, is_backlog, .. }| {
-                (*is_backlog, Reverse((event.kind() == kind).then(|| event.created_at())))
-            });
+            self.ready.make_contiguous().sort_by_key(
+                |PendingEvent { event, is_backlog, .. }| {
+                    (*is_backlog, Reverse((event.kind() == kind).then(|| event.created_at())))
+                },
+            );
         }
         if refused.kind == Refusal::Failed
             && pending.accepted_at_last_failure != Some(self.accepted_count)

@@ -42,6 +42,8 @@ mod settings;
 #[doc(hidden)]
 pub use collector::PUBLIC_IDS_FILE;
 pub use limits::Limits;
+#[doc(hidden)]
+pub use machine::Horizon;
 pub use machine::{
     Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Machine,
     PersonReport, PersonState, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record,

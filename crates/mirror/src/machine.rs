@@ -48,6 +48,8 @@ pub use interface::{
 };
 pub(crate) use peer::claims::Claims;
 pub(crate) use plan::filter_people::short_hash;
+#[doc(hidden)]
+pub use plan::horizon::Horizon;
 pub(crate) use plan::scope::Selection;
 pub(crate) use plan::span::Span;
 pub use recent_ids::RecentIds;

@@ -64,6 +64,7 @@ pub(crate) struct RulesDigest {
     pub(crate) digest: u128,
     /// Whether a size limit or retention rule can remove stored events.
     pub(crate) evicts: bool,
+    pub(crate) retention: Arc<Retention>,
 }
 
 /// A `[[mirror]]` table as the operator wrote it, for detecting edits on reload. Unlike the
@@ -339,6 +340,7 @@ impl Config {
         RulesDigest {
             digest: u128::from_be_bytes(*hash.first_chunk().expect("a hash is longer")),
             evicts,
+            retention: Arc::new(rules.retention),
         }
     }
 

@@ -2,7 +2,9 @@
 //! retention, and works while a relay is running.
 
 use tokio::sync::mpsc;
-use zeolite_mirror::{LocalSet, LocalStore, ReconcileError, Records, RelayAddress, stored_set};
+use zeolite_mirror::{
+    Horizon, LocalSet, LocalStore, ReconcileError, Records, RelayAddress, stored_set,
+};
 use zeolite_proto::{Event, EventId, Filter, Outcome};
 use zeolite_reconcile::SortedSet;
 use zeolite_relay::config::Config;
@@ -63,6 +65,11 @@ impl LocalStore for DryRunStore {
     fn records(&self) -> Option<Records> {
         let Self::Copy(copy) = self else { return None };
         copy.records()
+    }
+
+    fn horizon(&self) -> Option<Horizon> {
+        let Self::Copy(copy) = self else { return None };
+        copy.horizon()
     }
 
     fn for_upstream(&self, url: &RelayAddress, is_trusted: bool) -> Option<Self> {

@@ -25,13 +25,13 @@ fn events_past_their_retention_are_not_mirrored() {
     let relay = Relay::start(&config);
     relay.await_metric("zeolite_mirror_live{mirror=\"up\"}", 1);
     let count = |outcome: &str| relay.metric(&format!("{OUTCOME_METRIC_PREFIX}\"{outcome}\"}}"));
-    assert_eq!((count("stored"), count("blocked")), (40, 60));
+    assert_eq!((count("stored"), count("blocked")), (40, 0));
     assert_eq!(ids_at(&relay.url), ids_of(&young));
     let (late, fresh) = (notes(73, BASE + 500, 5), notes(74, now - 500, 5));
     publish(&upstream.url, &late);
     publish(&upstream.url, &fresh);
     eventually("what is new arrived", || count("stored") == 45);
-    eventually("what is old was refused", || count("blocked") == 65);
+    eventually("what is old was refused", || count("blocked") == 5);
     assert_eq!(ids_at(&relay.url), &ids_of(&young) | &ids_of(&fresh));
     assert_eq!(relay.metric("zeolite_retention_removed_total{rule=\"1\"}"), 0, "nothing came in");
 }

@@ -8,6 +8,7 @@ use zeolite_testkit::{CommandOutput, RelayProcess, TestDir, WsClient, ids_of};
 
 const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
 const MIRROR: &str = env!("CARGO_BIN_EXE_zeolite-mirror");
+const UNLIMITED: &str = "[query]\ndefault_limit = \"unlimited\"\nmax_limit = \"unlimited\"\n";
 
 /// A relay with its own store.
 pub(crate) struct Relay {
@@ -19,8 +20,7 @@ impl Relay {
     /// Starts a relay with unlimited query results, and `config` appended to its configuration.
     pub(crate) fn start(config: &str) -> Self {
         let dir = TestDir::new(RELAY);
-        let unlimited = "[query]\ndefault_limit = \"unlimited\"\nmax_limit = \"unlimited\"\n";
-        dir.write("zeolite.toml", format!("{unlimited}{config}"));
+        dir.write("zeolite.toml", format!("{UNLIMITED}{config}"));
         Self { process: dir.serve("db --config zeolite.toml"), dir }
     }
 
@@ -28,6 +28,12 @@ impl Relay {
     #[track_caller]
     pub(crate) fn command(&self, line: &str) {
         self.dir.ok(&format!("{line} --db db --config zeolite.toml"));
+    }
+
+    /// Replaces the `config` that it was started with.
+    pub(crate) fn reload_with(&self, config: &str) {
+        self.dir.write("zeolite.toml", format!("{UNLIMITED}{config}"));
+        self.command("reload");
     }
 
     /// Kills it and starts it again on the same store, at another address.
@@ -73,9 +79,14 @@ impl Mirror {
     /// Runs a command of `zeolite-relay` in the directory, which must succeed.
     #[track_caller]
     pub(crate) fn relay(&self, line: &str) -> CommandOutput {
-        let ran = CommandOutput::of(&mut self.0.command_of(RELAY, line));
+        let ran = self.try_relay(line);
         assert_eq!(ran.code, 0, "{line}: {ran:?}");
         ran
+    }
+
+    /// Like `relay`, for a command that may fail.
+    pub(crate) fn try_relay(&self, line: &str) -> CommandOutput {
+        CommandOutput::of(&mut self.0.command_of(RELAY, line))
     }
 
     /// The ids of all events in the mirror's store.

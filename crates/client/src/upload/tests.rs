@@ -180,7 +180,9 @@ fn upload_that_starts_with_old_events_is_not_banned() {
 fn sharing(host: &str, quota: u32, counts: &[u32]) -> Vec<Fixture> {
     let fixture = |(path, count): (usize, &u32)| {
         let mut fixture = Fixture::new(quota);
-        fixture.upload.share_throttle(&RelayAddress::parse(&format!("wss://{host}/{path}")).unwrap());
+        fixture
+            .upload
+            .share_throttle(&RelayAddress::parse(&format!("wss://{host}/{path}")).unwrap());
         fixture.push(*count);
         fixture
     };
@@ -207,9 +209,14 @@ fn uploads_to_one_host_use_its_quota_without_ten_consecutive_rejections() {
             let mut fixtures = sharing("quota.example", quota, &vec![quota; uploads]);
             while fixtures.iter().any(|fixture| !fixture.upload.pending_ids.is_empty()) {
                 shared_round_trip(&mut fixtures);
-                assert!(fixtures[0].client.now() < 2 * uploads as u32 * MINUTE, "{quota}, {uploads}");
+                assert!(
+                    fixtures[0].client.now() < 2 * uploads as u32 * MINUTE,
+                    "{quota}, {uploads}"
+                );
             }
-            assert!(fixtures.iter().all(|fixture| fixture.upload.accepted_count == quota.into()));
+            assert!(
+                fixtures.iter().all(|fixture| fixture.upload.accepted_count == u64::from(quota))
+            );
         }
     }
 }

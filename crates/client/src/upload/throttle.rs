@@ -96,7 +96,8 @@ impl Throttle {
     pub(super) fn time_per_event(&self) -> Option<Duration> {
         let RefillStats { since, responses, latest_responses } = self.refills?;
         let measured = self.stalled_at.saturating_sub(since).checked_div(responses)?;
-        let least = self.resume_at.saturating_sub(since) / responses.saturating_add(latest_responses);
+        let least =
+            self.resume_at.saturating_sub(since) / responses.saturating_add(latest_responses);
         Some(least.max(measured))
     }
 

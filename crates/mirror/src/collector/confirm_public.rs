@@ -13,7 +13,7 @@ use zeolite_client::guard::Network;
 use zeolite_proto::{Event, EventId, Filter, Outcome};
 
 use super::own_events::OwnEvents;
-use crate::machine::{End, ReconcileError};
+use crate::machine::{End, Horizon, ReconcileError};
 use crate::net::{LocalSet, LocalStore, Records, WorkerResult, WorkerSetup};
 
 /// Runs a normal sync session, and marks the people's downloaded events as public.
@@ -130,5 +130,9 @@ impl<S: LocalStore> LocalStore for ConfirmingStore<S> {
 
     fn policy_state(&self) -> String {
         self.store.policy_state()
+    }
+
+    fn horizon(&self) -> Option<Horizon> {
+        self.store.horizon()
     }
 }

@@ -33,6 +33,7 @@ use self::state_check::StateCheck;
 use self::uploading::Uploading;
 use super::interface::{ComparisonId, StepResult};
 use super::peer::{DownloadEvent, PeerEvent};
+use super::plan::horizon::Cutoffs;
 use super::plan::scope::Scope;
 use super::plan::strategy::{CheckEffort, Strategy, SyncSubject};
 use super::plan::window::{Chunk, ChunkKey, Role, Window};
@@ -84,6 +85,8 @@ pub(super) struct CatchUp {
     planned_limits: ListLimits,
     /// The rejection that disabled NIP-77 until the next audit.
     no_negentropy: Option<Refused>,
+    /// A request for the kept events behind the store's horizon has failed, so windows are not cut.
+    ignores_horizon: bool,
     /// The windows that are synced by pagination instead of NIP-77.
     paged: Vec<Window>,
     /// How many times a transient failure has interrupted the list check in this catch-up.
@@ -113,6 +116,7 @@ impl CatchUp {
             trigger: Trigger::Initial,
             planned_limits: ListLimits::default(),
             no_negentropy: None,
+            ignores_horizon: false,
             paged: Vec::new(),
             interrupted_checks: 0,
             is_repeat_due: false,
@@ -232,15 +236,29 @@ impl CatchUp {
             && habits.lists == self.planned_limits;
         let is_checked = (habits.checked_lists == Some(self.planned_limits) || can_wait)
             && habits.checked_people >= people_max;
-        windows.retain(|window| !is_rare(&window.chunk.filter));
         if is_checked || !self.settings.dir.is_down() {
             windows.clear();
         }
+        windows.extend(self.exempt_author_windows(&windows, ctx));
+        windows.retain(|window| !is_rare(&window.chunk.filter));
         self.stage = Stage::Lists(ListCheck::new(
             &windows,
             self.verification_effort(ctx.strategy),
             people_max,
         ));
+    }
+
+    fn cutoffs(&self, ctx: &Context<'_>) -> Option<Cutoffs> {
+        let is_used = self.settings.dir.is_down() && !self.ignores_horizon;
+        ctx.transfers.horizon.as_ref().filter(|_| is_used)?.at(ctx.peer.wall(), self.planned_limits)
+    }
+
+    /// The windows that get a list of authors when `windows` are cut at the store's horizon.
+    fn exempt_author_windows(&self, windows: &[Window], ctx: &Context<'_>) -> Vec<Window> {
+        let Some(cutoffs) = self.cutoffs(ctx) else { return Vec::new() };
+        let has_authors = |window: &Window| window.chunk.filter.authors.is_some();
+        let cuts = windows.iter().filter(|it| !has_authors(it)).filter_map(|it| cutoffs.cut(it));
+        cuts.flat_map(|cut| cut.kept).filter(has_authors).collect()
     }
 
     fn windows(&self, roles: &[Role]) -> Vec<Window> {
@@ -327,7 +345,9 @@ impl CatchUp {
             ctx.transfers.counts.gone += withheld;
             ctx.evidence.add(Observation::Withheld(withheld));
         }
-        Stage::Comparing(Box::new(Comparing::new(windows, sizes, &self.settings, self.jitter, ctx)))
+        let cutoffs = self.cutoffs(ctx);
+        let comparing = Comparing::new(windows, cutoffs, sizes, &self.settings, self.jitter, ctx);
+        Stage::Comparing(Box::new(comparing))
     }
 
     fn sample_sizes(&self, strategy: &Strategy) -> SampleSizes {
@@ -365,13 +385,16 @@ impl CatchUp {
             return self.start_uploading(ctx);
         }
         let audit_s = if let Trigger::Audit(seconds) = self.trigger { Some(seconds) } else { None };
+        let cut = self.cutoffs(ctx).map(|cutoffs| cutoffs.cut_all(&self.paged));
+        let windows = cut.unwrap_or_else(|| self.paged.clone());
         let mut effort = CheckEffort::Full;
         if ctx.strategy.subject == SyncSubject::People {
-            ctx.coverage.inherit_synced_spans(&self.paged, ctx.peer.wall());
+            ctx.coverage.inherit_synced_spans(&windows, ctx.peer.wall());
             effort = self.verification_effort(ctx.strategy);
         }
+        ctx.coverage.inherit_from_parents(&windows, ctx.peer.wall());
         Stage::Paginating(Box::new(Paginating::new(
-            self.paged.clone(),
+            windows,
             self.settings.dry_run,
             audit_s,
             effort,

@@ -274,7 +274,7 @@ impl DestinationRelay {
             }
             // This cannot occur: only the upstream's downloads use the claim table.
             PeerEvent::Download(DownloadEvent::Settled { .. }) => {}
-            PeerEvent::Upload(UploadEvent::Done { id, outcome: fate, .. }) => {
+            PeerEvent::Upload(UploadEvent::Done { id, outcome: fate, .. }, _) => {
                 self.handle_upload_outcome(id, fate)
             }
             PeerEvent::Lookup(event) => self.read_back.handle_lookup(event),
@@ -295,7 +295,7 @@ impl DestinationRelay {
             PeerEvent::Fault(reason) if self.peer.is_up() => self.on_disconnected(reason),
             PeerEvent::LoginRefused { .. }
             | PeerEvent::Fault(_)
-            | PeerEvent::Upload(_)
+            | PeerEvent::Upload(..)
             | PeerEvent::Unsolicited => {}
         }
     }
@@ -322,7 +322,8 @@ impl DestinationRelay {
                 self.events.push_back(DestinationEvent::Observed(Observation::Protected));
                 blocked()
             }
-            UploadOutcome::Refused(_) | UploadOutcome::TooLarge { .. } => blocked(),
+            UploadOutcome::Refused(ref text) => Outcome::Blocked(Reason::blocked(text.clone())),
+            UploadOutcome::TooLarge { .. } => blocked(),
             UploadOutcome::Failed(_) => {
                 self.failed.insert(&id, 0);
                 Outcome::Failed

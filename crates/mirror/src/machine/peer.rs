@@ -22,8 +22,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use zeolite_client::{
-    Action, Asker, Client, Knowledge, ReconnectPolicy, Refusal, RelayLimits, RelayRole, Upload, UploadEvent,
-    UploadLimits, wire,
+    Action, Asker, Client, Knowledge, ReconnectPolicy, Refusal, RelayLimits, RelayRole, Upload,
+    UploadEvent, UploadLimits, wire,
 };
 use zeolite_proto::{Event, EventId, Filter, PubKey, Timestamp};
 
@@ -63,7 +63,8 @@ pub(super) enum PeerEvent {
     /// The result of checking whether the relay has a local event.
     Lookup(DownloadEvent),
     Page(PageEvent),
-    Upload(UploadEvent),
+    /// An outcome comes with its event, if that was loaded.
+    Upload(UploadEvent, Option<Event>),
     Session(SessionEvent),
     ProbeResult(ProbeResult),
     /// Authentication succeeded, so the relay may serve more events.
@@ -134,7 +135,8 @@ impl Peer {
         let client = Client::new(Duration::from_secs(settings.timeout_s), has_key, jitter);
         let role = if settings.is_one_shot() { RelayRole::Sole } else { RelayRole::Followed };
         let is_timeout_raised = settings.timeout_s > Settings::default().timeout_s;
-        let reconnect_policy = ReconnectPolicy::new(role, client.timeout(), is_timeout_raised, jitter);
+        let reconnect_policy =
+            ReconnectPolicy::new(role, client.timeout(), is_timeout_raised, jitter);
         let limits = &settings.limits;
         Self {
             client,
@@ -177,7 +179,11 @@ impl Peer {
             .pop_front()
             .or_else(|| self.download.poll().map(PeerEvent::Download))
             .or_else(|| self.paging.poll().map(PeerEvent::Page))
-            .or_else(|| self.upload.poll().map(PeerEvent::Upload))
+            .or_else(|| {
+                self.upload
+                    .poll_with_event()
+                    .map(|(update, event)| PeerEvent::Upload(update, event))
+            })
             .or_else(|| self.lookup.poll().map(PeerEvent::Lookup))
             .or_else(|| self.session.poll().map(PeerEvent::Session))
             .or_else(|| self.poll_probe().map(PeerEvent::ProbeResult))

@@ -21,10 +21,12 @@ pub(super) use self::uploads::{deleted_as_superseded, rejection_label};
 use super::limits::REJECTED_IDS_MAX;
 use super::peer::claims::Claimant;
 use super::peer::{Capacity, Peer};
+use super::plan::horizon::Horizon;
 use super::plan::scope::Scope;
 use super::results::progress::Counts;
 use super::results::verdict::Observation;
 use super::sync_state::coverage::FULL_RESCAN_PERIOD_S;
+use super::sync_state::rejections::Rejected;
 use crate::settings::{Direction, Settings};
 
 /// The result of queueing a comparison's differences for transfer.
@@ -40,6 +42,8 @@ pub(super) struct Transfers {
     pub direction: Direction,
     /// False if a second relay is the local side.
     pub has_store: bool,
+    /// How far back the store accepts events, if it tells.
+    pub horizon: Option<Horizon>,
     is_dry_run: bool,
     is_live_only: bool,
     inbox_events_max: usize,
@@ -71,6 +75,7 @@ impl Transfers {
             scope,
             direction: settings.dir,
             has_store: true,
+            horizon: None,
             is_dry_run: settings.dry_run,
             is_live_only: settings.live_only,
             inbox_events_max,
@@ -298,15 +303,19 @@ impl Transfers {
         wall: Timestamp,
     ) -> Option<Entry> {
         let entry = self.inbox.remove(id)?;
-        if entry.origin == Origin::Fetched && self.ledger.has(id, Mark::Blocked) {
+        if entry.origin == Origin::Fetched && self.ledger.is_blocked(id) {
             if *outcome != Outcome::Stored {
                 self.counts.received -= 1;
                 return None;
             }
             self.ledger.blocked_sample.record_passed(id);
         }
+        let rejected = Rejected { id: *id, kind: entry.kind, created_at: entry.created_at };
+        let may_return = self.horizon.as_ref().is_some_and(|it| it.readmits_evicted(entry.kind));
         let counts = &mut self.counts;
         let (count, mark) = match outcome {
+            // If it goes missing, it was evicted, and would only be evicted again.
+            Outcome::Stored if may_return => (&mut counts.stored, Some(Mark::Outdated)),
             Outcome::Stored => (&mut counts.stored, None),
             Outcome::Ephemeral => (&mut counts.ephemeral, None),
             // Fetched as missing but already stored, so our NIP-77 set omits it. Don't refetch it.
@@ -325,14 +334,22 @@ impl Transfers {
                 self.has_invalid = true;
                 (&mut counts.invalid, Some(Mark::Skipped))
             }
-            Outcome::Invalid(_) => (&mut counts.invalid, Some(Mark::Blocked)),
+            Outcome::Invalid(reason) => {
+                if entry.created_at > wall.0 {
+                    self.ledger.blocked_sample.add(rejected, &reason.text, wall);
+                }
+                (&mut counts.invalid, Some(Mark::Blocked))
+            }
             Outcome::Blocked(_) if is_rate_limited(outcome) => {
                 (&mut counts.blocked, Some(Mark::Skipped))
             }
             Outcome::Blocked(_) | Outcome::ShadowBlocked => {
                 let text = if let Outcome::Blocked(reason) = outcome { &*reason.text } else { "" };
-                self.ledger.blocked_sample.add(id, text);
-                (&mut counts.blocked, Some(Mark::Blocked))
+                self.ledger.blocked_sample.add(rejected, text, wall);
+                if !self.has_store {
+                    self.ledger.mark_rejected(id, text, Mark::Blocked);
+                }
+                (&mut counts.blocked, self.has_store.then_some(Mark::Blocked))
             }
             Outcome::Full | Outcome::Failed => {
                 self.local_failures += 1;

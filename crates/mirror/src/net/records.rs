@@ -93,6 +93,8 @@ struct SyncStateFile {
 struct RejectionInputs {
     policy_state: String,
     settings: String,
+    /// Like `settings`, but with the exact `since` and `until`, since a fixed date changes its age.
+    exact_settings: Option<String>,
 }
 
 /// Identifies a store and a point in its history.

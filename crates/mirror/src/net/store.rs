@@ -15,7 +15,7 @@ use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget
 use super::copy_counter::CopyRecorder;
 use super::pool::Pool;
 use super::records::Records;
-use crate::machine::{Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep};
+use crate::machine::{Differences, Effect, Horizon, Input, ReconcileError, ReconcileStep, SetStep};
 
 /// Maximum items in an in-memory NIP-77 set: 41 bytes each, 41 MB. The mirror splits larger sets
 /// into time windows.
@@ -53,9 +53,16 @@ pub trait LocalStore: Send + Sync + 'static {
     }
 
     /// Any string that changes with the write policy's inputs, such as the allowlist. If it differs
-    /// from the previous run's, the mirror fetches rejected events again.
+    /// from the previous run's or the previous day's, the mirror fetches rejected events again.
     fn policy_state(&self) -> String {
         String::new()
+    }
+
+    /// How far back the store accepts events. With `None`, the mirror keeps the previous value. If there
+    /// never was one, it fetches rejected events again every week. Called every second.
+    #[doc(hidden)]
+    fn horizon(&self) -> Option<Horizon> {
+        None
     }
 
     /// The URLs of the relay that serves this store. A collector ignores them in relay lists.

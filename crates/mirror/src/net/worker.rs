@@ -231,6 +231,7 @@ impl<S: LocalStore> WorkerSetup<S> {
         if worker.persister.is_none() {
             worker.machine.disable_digests();
         }
+        worker.update_horizon();
         if let Some(hints) = worker.machine.connection_hints() {
             worker.upstream.connector().use_hints(hints);
         }
@@ -263,6 +264,7 @@ impl<S: LocalStore> WorkerSetup<S> {
                 }
                 _ = every_second.tick() => {
                     worker.persist_sync_state().await;
+                    worker.update_horizon();
                     worker.publish_progress(true);
                 }
                 () = next_selection(&mut worker.session) => worker.apply_selection(),
@@ -339,9 +341,17 @@ impl<S: LocalStore> Worker<S> {
     }
 
     async fn persist_sync_state(&mut self) {
-        let records = self.store.as_ref().and_then(StoreWorker::records);
-        if let (Some(persister), Some(records)) = (&mut self.persister, records) {
+        if let (Some(persister), Some(worker)) = (&mut self.persister, &self.store)
+            && let Some(records) = worker.records()
+        {
+            persister.check_policy_state(|| worker.store.policy_state(), &mut self.machine);
             persister.save_if_due(records, &mut self.machine).await;
+        }
+    }
+
+    fn update_horizon(&mut self) {
+        if let Some(horizon) = self.store.as_ref().and_then(|worker| worker.store.horizon()) {
+            self.machine.set_horizon(horizon);
         }
     }
 

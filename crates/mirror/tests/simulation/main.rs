@@ -5,12 +5,14 @@
 
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
+mod age_limits;
 mod convergence;
 mod coverage;
 mod incomplete_responses;
 mod khatru;
 mod limits;
 mod local_side;
+mod quiet_weeks;
 mod random_faults;
 mod real_relays;
 mod rejected_kinds;

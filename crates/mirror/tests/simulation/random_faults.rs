@@ -7,16 +7,18 @@ mod live;
 mod stale_sync_state;
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use zeolite_mirror::{Cause, Direction, Machine, Mode, Settings};
+use zeolite_policy::{Retention, RetentionRule};
 use zeolite_proto::{Event, Filter, Timestamp};
 use zeolite_testkit::{Factory, TestRng, for_seeds_including};
 
 use crate::simulator::{START_TIME, Simulator};
-use crate::store::parse;
+use crate::store::{Store, parse};
 use crate::support::{ids, mirror, once};
 use crate::upstream_behaviour::{Behaviour, Negentropy, OversizeResponse, RejectionStyle};
 
@@ -244,9 +246,11 @@ fn missing(simulator: &Simulator<'_>, settings: &Settings) -> (usize, usize) {
         !behaviour.refused.contains(&event.id())
             && event.message().len() <= behaviour.message_bytes_max
     };
-    let there = upstream.store.query(&settings.filter);
+    let mut there = upstream.store.query(&settings.filter);
+    there.retain(|event| !local.is_too_old(event));
     let down = there.iter().filter(is_served).filter(|event| local.get(&event.id()).is_none());
-    let here = local.query(&settings.filter);
+    let mut here = local.query(&settings.filter);
+    here.retain(|event| !local.is_too_old(event));
     let up = here.iter().filter(is_taken).filter(|event| upstream.store.get(&event.id()).is_none());
     (
         if settings.dir.is_down() { down.count() } else { 0 },
@@ -254,10 +258,31 @@ fn missing(simulator: &Simulator<'_>, settings: &Settings) -> (usize, usize) {
     )
 }
 
+/// Limits the store to the newer part of `events`, apart from some kinds and authors.
+fn add_random_retention(store: &mut Store, events: &[Event], rng: &mut TestRng) {
+    let age_s_max = events.choose(rng).map(|event| START_TIME - event.created_at().0);
+    let kinds = ["1", "4-7", "1000-9999"].into_iter().filter(|_| rng.random());
+    let except_kinds = kinds.map(|range| range.parse().expect("a range")).collect();
+    let except_authors = events.iter().take(rng.random_range(0..4)).map(Event::pubkey).collect();
+    let rule =
+        RetentionRule { except_kinds, except_authors, age_s_max, ..RetentionRule::default() };
+    store.retention = Arc::new(Retention { rules: vec![rule], ..Retention::default() });
+    store.now = START_TIME;
+}
+
 #[test]
 fn no_run_claims_success_while_events_are_missing() {
+    assert_runs_report_missing_events(300, |_, _, _| {});
+}
+
+#[test]
+fn no_run_into_a_store_with_retention_claims_success_while_events_are_missing() {
+    assert_runs_report_missing_events(150, add_random_retention);
+}
+
+fn assert_runs_report_missing_events(seeds: u64, prepare: fn(&mut Store, &[Event], &mut TestRng)) {
     let [runs, successes, excused] = [(); 3].map(|()| Cell::new(0));
-    for_seeds_including(&REGRESSION_SEEDS, 300, |rng| {
+    for_seeds_including(&REGRESSION_SEEDS, seeds, |rng| {
         let events = random_events(rng);
         let behaviour = random_behaviour(&events, rng);
         let settings = Settings {
@@ -274,6 +299,8 @@ fn no_run_claims_success_while_events_are_missing() {
             events.into_iter().partition(|_| rng.random_ratio(own, 20));
         let shared = rng.random_range(0..=theirs.len()) * usize::from(rng.random_ratio(1, 3));
         let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
+        prepare(&mut simulator.local.store, &theirs, simulator.rng);
+        simulator.machine.set_horizon(simulator.local.store.horizon());
         ours.iter()
             .chain(&theirs[..shared])
             .for_each(|event| _ = simulator.local.store.publish(event));
@@ -281,8 +308,10 @@ fn no_run_claims_success_while_events_are_missing() {
             let life = Duration::from_millis(simulator.rng.random_range(0..1500));
             simulator.run(life);
             simulator.restart(settings.clone(), Duration::from_secs(1));
+            simulator.machine.set_horizon(simulator.local.store.horizon());
         }
         let end = simulator.end();
+        simulator.local.store.now = START_TIME + simulator.now().as_secs();
 
         let trace = || format!("{end}\n{}", describe(&simulator));
         let upstream = &simulator.upstream;

@@ -5,9 +5,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 
 use serde_json::Value;
-use zeolite_proto::{Event, EventId, EventParser, Filter, Kind, KindClass, Outcome, Reason};
+use zeolite_mirror::Horizon;
+use zeolite_policy::Retention;
+use zeolite_proto::{
+    Event, EventId, EventParser, Filter, Kind, KindClass, Outcome, Reason, Timestamp,
+};
 use zeolite_testkit::{OracleOutcome, OracleStore};
 
 /// The default store clock, early enough that no test event has expired.
@@ -25,6 +30,8 @@ pub(crate) struct Store {
     pub published: u64,
     /// The store's clock, in Unix seconds.
     pub now: u64,
+    pub retention: Arc<Retention>,
+    pub watermark: Option<Timestamp>,
     pub rejects_future: bool,
     pub is_full: bool,
     /// New events that were not passed on to mirrors yet.
@@ -41,6 +48,8 @@ impl Store {
             blocked: HashSet::new(),
             published: 0,
             now: NOW,
+            retention: Arc::default(),
+            watermark: None,
             rejects_future: false,
             is_full: false,
             new_events: Vec::new(),
@@ -53,6 +62,9 @@ impl Store {
         let id = event.view().id();
         if self.blocked.contains(&id) {
             return Outcome::Blocked(Reason::blocked("not wanted"));
+        }
+        if self.is_too_old(event) {
+            return Outcome::Blocked(Reason::blocked("older than this relay keeps"));
         }
         if self.rejects_future && event.view().created_at().0 > self.now + FUTURE_SECONDS_MAX {
             return Outcome::Invalid(Reason::invalid("too new"));
@@ -85,6 +97,23 @@ impl Store {
         outcome
     }
 
+    pub(crate) fn is_too_old(&self, event: &Event) -> bool {
+        self.retention.refuses(event.view(), Timestamp(self.now), self.watermark)
+    }
+
+    pub(crate) fn horizon(&self) -> Horizon {
+        Horizon::new(Arc::clone(&self.retention), self.watermark)
+    }
+
+    /// Sets the clock, and removes the events that are too old by then.
+    pub(crate) fn expire_at(&mut self, now: u64) {
+        assert!(self.is_plain, "the oracle cannot remove events");
+        self.now = now;
+        self.events.retain(|_, event| {
+            !self.retention.refuses(event.view(), Timestamp(now), self.watermark)
+        });
+    }
+
     /// Whether this ephemeral event went to live subscribers.
     pub(crate) fn has_broadcast(&self, event: &Event) -> bool {
         self.ephemeral.contains(&event.view().id())
@@ -98,6 +127,8 @@ impl Store {
             is_plain: self.is_plain,
             blocked: self.blocked.clone(),
             now: self.now,
+            retention: Arc::clone(&self.retention),
+            watermark: self.watermark,
             ..Self::new()
         };
         copy.publish(event)

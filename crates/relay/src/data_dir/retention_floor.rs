@@ -51,7 +51,7 @@ pub(crate) fn lift(dir: &Path) {
 /// Makes the store's mirrors refetch removed and rejected events, which may be acceptable again.
 pub(crate) fn request_mirror_refetch(dir: &Path) {
     if let Err(error) = zeolite_store::note_readmission(dir) {
-        tracing::warn!(%error, "cannot tell the mirrors to refetch rejected events; later audits will fetch them");
+        tracing::warn!(%error, "cannot tell the mirrors to refetch rejected events; run each of them once with --full");
     }
 }
 

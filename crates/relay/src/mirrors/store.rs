@@ -14,7 +14,7 @@ use futures_util::future::Either;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 use zeolite_mirror::{
-    LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
+    Horizon, LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
 };
 use zeolite_plugin::revision;
 use zeolite_policy::Policy;
@@ -291,6 +291,15 @@ impl LocalStore for MirroredStore {
         let policy = lease.app.policy.current();
         let plugin = self.down_plugin.as_deref().or(policy.rules.plugin.as_deref());
         format!("{} {:?}", policy.members_checksum(), plugin.map(revision))
+    }
+
+    fn horizon(&self) -> Option<Horizon> {
+        let initial_sync = self.initial_sync.as_ref()?;
+        let link = self.link.borrow();
+        let app = &link.lease.as_ref()?.app;
+        // An initial sync sees all that doesn't fit, so that it can name a limit that would.
+        let watermark = app.policy.current().floor.filter(|_| !initial_sync.is_running(app));
+        Some(Horizon::new(Arc::clone(&link.rules.retention), watermark))
     }
 
     fn own_urls(&self) -> Vec<String> {

@@ -11,9 +11,9 @@ use zeolite_proto::FromRelay;
 use zeolite_testkit::PATIENCE;
 
 use super::*;
-use crate::incoming::Incoming;
 use crate::RelayAddress;
 use crate::connector::DialFailure;
+use crate::incoming::Incoming;
 
 const RECONNECT_DELAY: Duration = Duration::from_millis(1);
 

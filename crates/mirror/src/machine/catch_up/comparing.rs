@@ -9,6 +9,9 @@
 //! withheld. Events that arrive meanwhile belong to the live subscription or the next run. A comparison is
 //! repeated only if it was incomplete. After uploading from a store, the changed ranges are
 //! compared once more, to find accepted but unlisted events and to update both digests.
+//!
+//! A digest covers its whole window, and only the changed ranges are cut at the store's horizon. The
+//! kept events behind the horizon therefore cost no request until something changes there.
 
 mod comparison;
 mod id_lists;
@@ -34,11 +37,12 @@ use crate::machine::interface::{
 };
 use crate::machine::limits::ROUNDS_MAX;
 use crate::machine::peer::{ProbeResult, SessionEvent};
-use crate::machine::plan::span::Span;
+use crate::machine::plan::horizon::{Cut, Cutoffs};
+use crate::machine::plan::span::{Span, Spans};
 use crate::machine::plan::strategy::CheckEffort;
 use crate::machine::plan::window::{ChunkKey, Window};
 use crate::machine::results::verdict::Observation;
-use crate::machine::set_check::{SetCheck, SetVerdict};
+use crate::machine::set_check::{SAMPLE_EVENTS_BRIEF, SetCheck, SetVerdict};
 use crate::settings::{Direction, Settings};
 
 /// How many of the newest events are fetched with `REQ` to cross-check each set.
@@ -53,6 +57,7 @@ pub(super) struct SampleSizes {
 pub(super) struct Comparing {
     is_dry_run: bool,
     unsent_ids_max: usize,
+    cutoffs: Option<Cutoffs>,
     sample_sizes: SampleSizes,
     /// A random filter chunk whose NIP-77 set is verified even if it has barely changed.
     sampled: Option<ChunkKey>,
@@ -69,6 +74,7 @@ impl Comparing {
     /// In `windows`, the windows for deletion requests must come first.
     pub(super) fn new(
         windows: Vec<Window>,
+        cutoffs: Option<Cutoffs>,
         sample_sizes: SampleSizes,
         settings: &Settings,
         jitter: f64,
@@ -80,6 +86,7 @@ impl Comparing {
         Self {
             is_dry_run: settings.dry_run,
             unsent_ids_max: settings.limits.waiting_ids_max,
+            cutoffs,
             sample_sizes,
             sampled: sampled.or(queue.waiting.front()).map(|task| task.window.chunk.key),
             queue,
@@ -116,7 +123,7 @@ impl Comparing {
             if let Some(task) =
                 self.queue.waiting.pop_front_if(|task| ctx.peer.select_chunk(&task.window))
             {
-                self.compare(task, ctx);
+                self.cut_and_compare(task, ctx);
             } else if !ctx.is_idle()
                 || ctx.transfers.send_deferred(self.queue.to_paginate.is_empty(), ctx.peer)
             {
@@ -135,13 +142,33 @@ impl Comparing {
         None
     }
 
+    fn cut(&self, window: &Window) -> Option<Cut> {
+        self.cutoffs.as_ref()?.cut(window)
+    }
+
+    /// Cuts a window without a digest at the store's horizon. The others are cut after change detection.
+    fn cut_and_compare(&mut self, task: CompareTask, ctx: &mut Context<'_>) {
+        let is_due = !task.keeps_digest && task.changed.is_none();
+        let Some(Cut { recent, kept }) = is_due.then(|| self.cut(&task.window)).flatten() else {
+            return self.compare(task, ctx);
+        };
+        self.queue.push_kept(kept, &Spans::from(vec![task.window.span]));
+        if let Some(window) = recent {
+            self.compare(CompareTask { window, ..task }, ctx);
+        }
+    }
+
     fn compare(&mut self, task: CompareTask, ctx: &mut Context<'_>) {
         let filter = task.window.filter();
         let frame_bytes_max = ctx.peer.begin_session(filter.clone());
         ctx.transfers.counts.reconciliations += 1;
         ctx.transfers.begin_comparison();
         let SampleSizes { usual, unlimited } = self.sample_sizes;
-        let sample_events = if ctx.peer.known().habits().ignores_limit { unlimited } else { usual };
+        let sample_events = match ctx.peer.known().habits().ignores_limit {
+            _ if task.window.is_kept() => SAMPLE_EVENTS_BRIEF,
+            true => unlimited,
+            false => usual,
+        };
         let check = (!task.is_checked).then(|| {
             SetCheck::new(task.window.clone(), sample_events, true, ctx.peer)
                 .expecting_oldest(digest_update::oldest_timestamp(&task.window, ctx))
@@ -230,6 +257,9 @@ impl Comparing {
             SetVerdict::Outdated { is_explained: false } => {
                 self.queue_for_next_round(task, is_truncated, ctx)
             }
+            SetVerdict::Contradicted(how) if task.window.is_kept() => {
+                self.fall_back(task.window, Refused::new(Refusal::Final, how), ctx)
+            }
             SetVerdict::Contradicted(how) => {
                 self.replan_reason = Some(ReplanReason::Contradicted(how))
             }
@@ -253,7 +283,10 @@ impl Comparing {
             if task.is_settled && round == RoundOutcome::Clean {
                 continue;
             }
-            discard_digest(&task.window, ctx);
+            // Repeating a kept window does not recompute its parent's digest.
+            if !task.window.is_kept() || task.rounds >= ROUNDS_MAX {
+                discard_digest(&task.window, ctx);
+            }
             if task.rounds < ROUNDS_MAX {
                 let is_checked = task.is_checked && round == RoundOutcome::Clean;
                 let task = CompareTask { is_checked, is_settled: false, changed: None, ..task };
@@ -302,8 +335,17 @@ impl Comparing {
         let Some(comparison) = &mut self.comparison else { return };
         let Some(mut digest_update) = comparison.digest_update.take() else { return };
         let task = &mut comparison.task;
-        let changed = digest_update.changed(task.window.span);
-        let is_whole = changed.covers(task.window.span);
+        let mut changed = digest_update.changed(task.window.span);
+        let mut compared = Some(task.window.span);
+        let has_changed_events = !changed.is_empty() && digest_update.upstream.computed.is_some();
+        if let Some(cutoffs) = self.cutoffs.as_ref().filter(|_| has_changed_events)
+            && let Some(Cut { recent, kept }) = cutoffs.cut(&task.window)
+        {
+            self.queue.push_kept(kept, &changed);
+            compared = recent.map(|recent| recent.span);
+            changed = compared.map(|span| changed.within(span)).unwrap_or_default();
+        }
+        let is_whole = compared.is_some_and(|span| changed.covers(span));
         comparison.first_response =
             Some(std::mem::take(&mut digest_update.upstream.whole_response));
         let changed_upstream = digest_update.changed_upstream(task.window.span);

@@ -7,7 +7,9 @@ use crate::machine::into_relay::DestinationRelay;
 use crate::machine::peer::Peer;
 use crate::machine::plan::strategy::Strategy;
 use crate::machine::plan::window::Window;
-use crate::machine::results::verdict::{Evidence, LOCAL_REJECTIONS, UPLOAD_REJECTIONS};
+use crate::machine::results::verdict::{
+    Evidence, LOCAL_REJECTIONS, Observation, UPLOAD_REJECTIONS,
+};
 use crate::machine::sync_state::coverage::Coverage;
 use crate::machine::transfers::{Mark, Transfers};
 use crate::settings::Direction;
@@ -45,7 +47,12 @@ impl Context<'_> {
         self.transfers.ledger.clear(mark);
         match mark {
             Mark::Blocked => self.evidence.forget_all(LOCAL_REJECTIONS),
-            Mark::Refused => self.evidence.forget_all(UPLOAD_REJECTIONS),
+            Mark::Refused => {
+                self.evidence.forget_all(UPLOAD_REJECTIONS);
+                if let Some((reason, events)) = self.transfers.ledger.too_old() {
+                    self.evidence.add_times(Observation::RefusedThere(reason.to_owned()), events);
+                }
+            }
             _ => {}
         }
     }

@@ -106,16 +106,21 @@ pub(super) fn staged_digest<'w>(
     ctx.coverage.staged_digests.get_mut(&key)?.as_mut()
 }
 
-/// Drops the new digest of a window whose differences are not all accounted for.
+/// Drops the new digest that covers a window whose differences are not all accounted for.
 pub(super) fn discard_digest(window: &Window, ctx: &mut Context<'_>) {
-    ctx.coverage.staged_digests.remove(&digest_key(window, ctx));
+    let chunk = window.chunk.parent.unwrap_or(window.chunk.key);
+    ctx.coverage.staged_digests.remove(&with_direction(chunk, ctx.direction(window)));
 }
 
 /// The digest's cache key. It includes the sync direction, as a digest is valid for only one.
 fn digest_key(window: &Window, ctx: &Context<'_>) -> ChunkKey {
-    match ctx.direction(window) {
-        Direction::Down => window.chunk.key,
-        Direction::Up => window.chunk.key ^ 1,
-        Direction::Both => window.chunk.key ^ 2,
+    with_direction(window.chunk.key, ctx.direction(window))
+}
+
+fn with_direction(chunk: ChunkKey, direction: Direction) -> ChunkKey {
+    match direction {
+        Direction::Down => chunk,
+        Direction::Up => chunk ^ 1,
+        Direction::Both => chunk ^ 2,
     }
 }

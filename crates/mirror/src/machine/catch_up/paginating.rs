@@ -64,7 +64,10 @@ impl Paginating {
         effort: CheckEffort,
         ctx: &Context<'_>,
     ) -> Self {
-        let newest = merge_windows_by_chunk(&windows).into_iter().filter_map(|window| {
+        let mut rescanned = merge_windows_by_chunk(&windows);
+        // These requests are 30 kB each, for old events that hardly ever appear.
+        rescanned.retain(|window| !(window.is_kept() && is_rare(&window.chunk.filter)));
+        let newest = rescanned.into_iter().filter_map(|window| {
             Some((window.chunk.key, next_rescan(&window, RescanTier::Newest, effort, 0, ctx)?))
         });
         Self {
@@ -212,7 +215,7 @@ impl Paginating {
             PageEvent::Empty(window) => {
                 self.refusals = 0;
                 let is_apart = ctx.peer.known().lists().kind_rules.is_apart(&window.chunk.filter);
-                if !window.is_deletions() && !is_apart {
+                if !window.is_deletions() && !is_apart && !window.is_kept() {
                     ctx.evidence.add(Observation::ReturnedNothing);
                 }
             }

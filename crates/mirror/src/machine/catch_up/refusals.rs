@@ -1,7 +1,7 @@
 //! Handles rejected requests by splitting the filters until the rejected kinds are isolated in
 //! their own windows. Those are still paginated and uploaded; the others sync as usual.
 
-use zeolite_client::{NextStep, Refusal, Refused, RejectedRequest};
+use zeolite_client::{NextStep, PRIVATE_KINDS, Refusal, Refused, RejectedRequest};
 use zeolite_proto::Kind;
 
 use super::{CatchUp, Context, Stage};
@@ -17,6 +17,9 @@ impl CatchUp {
         refused: Refused,
         ctx: &mut Context<'_>,
     ) {
+        if window.is_kept() {
+            return self.handle_kept_refusal(&window, &refused, ctx);
+        }
         if self.try_narrow_filters(&window, &refused, ctx) {
             // Retry NIP-77 if it got the same rejection, since the same kinds may be the cause.
             self.no_negentropy.take_if(|earlier| earlier.text.ends_with(&refused.text));
@@ -44,6 +47,20 @@ impl CatchUp {
             }
             Stage::Paginating(paginating) => paginating.give_up(&window, refused, ctx),
             _ => {}
+        }
+    }
+
+    /// Falls back to the uncut windows, since the relay may accept the mirror's own filters. Private kinds that
+    /// need authentication are skipped instead: without a key, those filters would not return them either.
+    fn handle_kept_refusal(&mut self, window: &Window, refused: &Refused, ctx: &mut Context<'_>) {
+        ctx.peer.client.take_trouble();
+        ctx.peer.client.note_gain();
+        let is_private = matches!(kinds(window), [kind] if PRIVATE_KINDS.contains(kind));
+        if !(is_private && refused.kind == Refusal::Auth && !ctx.peer.has_key) {
+            self.ignores_horizon = true;
+            self.plan(ctx);
+        } else if let Stage::Paginating(paginating) = &mut self.stage {
+            paginating.skip(window);
         }
     }
 

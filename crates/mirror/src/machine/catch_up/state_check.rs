@@ -3,7 +3,7 @@
 //! sample gets through, that part of the sync state is discarded.
 
 use zeolite_client::PRIVATE_KINDS;
-use zeolite_proto::Filter;
+use zeolite_proto::{EventId, Filter};
 
 use super::context::Context;
 use crate::machine::peer::ProbeResult;
@@ -29,8 +29,11 @@ pub(super) struct StateCheck {
 impl StateCheck {
     /// `retries` is true if rejected events are due for another try.
     pub(super) fn new(windows: &[Window], retries: bool, ctx: &mut Context<'_>) -> Self {
+        let (ledger, wall) = (&ctx.transfers.ledger, ctx.peer.wall());
+        let rank = |id: &EventId| ledger.sampling_rank(id);
         if retries && ctx.transfers.direction.is_up() {
-            ctx.transfers.ledger.refused_sample.ids().for_each(|id| _ = ctx.peer.upload.push(id));
+            let drawn = ledger.refused_sample.draw(wall, rank);
+            drawn.into_iter().for_each(|id| _ = ctx.peer.upload.push(id));
         }
         if !ctx.transfers.direction.is_down() {
             return Self::default();
@@ -41,8 +44,7 @@ impl StateCheck {
         let first = ctx.peer.wall().0 as usize % unseen_kind_probes.len().max(1);
         unseen_kind_probes.rotate_left(first);
         unseen_kind_probes.truncate(if effort == CheckEffort::Full { CHUNKS_MAX } else { 1 });
-        let ledger = &ctx.transfers.ledger;
-        let blocked = ledger.blocked_sample.ids().filter(|_| retries).collect();
+        let blocked = if retries { ledger.blocked_sample.draw(wall, rank) } else { Vec::new() };
         let by_id = [(&blocked, Mark::Blocked), (&ledger.withheld_sample, Mark::Withheld)]
             .into_iter()
             .filter(|(ids, _)| !ids.is_empty())
@@ -67,6 +69,7 @@ impl StateCheck {
             }
         }
         if ctx.transfers.ledger.refused_sample.is_overturned {
+            ctx.retry(Mark::TooOld);
             ctx.retry(Mark::Refused);
             ctx.retry(Mark::Unlisted);
         }

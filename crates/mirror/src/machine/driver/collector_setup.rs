@@ -10,6 +10,7 @@ use crate::machine::plan::scope::{Scope, Selection};
 use crate::machine::plan::strategy::SyncSubject;
 use crate::machine::results::verdict::Observation;
 use crate::machine::sync_state::record::Record;
+use crate::machine::sync_state::rejections::Rejected;
 use crate::machine::transfers::Ledger;
 use crate::machine::transfers::restore_delivery::SharedDelivery;
 use crate::settings::Settings;
@@ -59,15 +60,22 @@ impl Machine {
         self.state_tracker.restore(record.state);
         for (reason, saved) in &record.reasons {
             for id in delivery.lock().load(reason, saved) {
-                self.transfers.record_refused(&id, reason);
+                self.transfers.record_refused(Rejected::of_id(id), reason, self.peer.wall());
                 self.evidence.add(Observation::RefusedThere(reason.clone()));
             }
         }
     }
 
     /// Switches to the strategy and limits of a collector's sync session.
-    pub(crate) fn use_collector_strategy(&mut self, subject: SyncSubject, is_discovered: bool, is_essential: bool) {
-        self.peer.reconnect_policy.set_role(RelayRole::Collected { is_listed: is_discovered, is_essential });
+    pub(crate) fn use_collector_strategy(
+        &mut self,
+        subject: SyncSubject,
+        is_discovered: bool,
+        is_essential: bool,
+    ) {
+        self.peer
+            .reconnect_policy
+            .set_role(RelayRole::Collected { is_listed: is_discovered, is_essential });
         self.strategy = self.strategy.for_collector(subject, is_discovered);
         self.peer.set_strategy(&self.strategy);
         if is_discovered {

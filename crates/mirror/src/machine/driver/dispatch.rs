@@ -51,8 +51,10 @@ impl Machine {
             | PeerEvent::Page(_)
             | PeerEvent::Session(_)
             | PeerEvent::ProbeResult(_) => self.pass_to_catch_up(event),
-            PeerEvent::Upload(event) => {
-                if let Some(observation) = self.transfers.record_upload(event, &mut self.peer) {
+            PeerEvent::Upload(update, event) => {
+                if let Some(observation) =
+                    self.transfers.record_upload(update, event.as_ref(), &mut self.peer)
+                {
                     self.evidence.add(observation);
                 }
             }

@@ -105,7 +105,9 @@ impl Machine {
     ) {
         let is_dialling = match side {
             Side::From => self.connection == ConnectionState::Down,
-            Side::Into => self.connection != ConnectionState::Finished && !self.peer_of(side).is_up(),
+            Side::Into => {
+                self.connection != ConnectionState::Finished && !self.peer_of(side).is_up()
+            }
         };
         // Connectors are shared, so the failure may be another mirror's.
         if !is_dialling {

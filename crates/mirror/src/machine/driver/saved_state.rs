@@ -4,6 +4,7 @@ use zeolite_client::ConnectionHints;
 use zeolite_proto::EventId;
 
 use crate::machine::Machine;
+use crate::machine::plan::horizon::Horizon;
 use crate::machine::plan::span::Span;
 use crate::machine::results::verdict::UPLOAD_REJECTIONS;
 use crate::machine::sync_state::record::Record;
@@ -112,6 +113,17 @@ impl Machine {
     /// Sets whether the store's current policy evicts events.
     pub(crate) fn set_store_evicts(&mut self, evicts: bool) {
         self.strategy.store_evicts = evicts;
+    }
+
+    /// Sets how far back the store accepts events, so that older ones are not downloaded.
+    #[doc(hidden)]
+    pub fn set_horizon(&mut self, horizon: Horizon) {
+        let earlier = self.transfers.horizon.as_ref();
+        let has_receded = earlier.is_some_and(|earlier| horizon.is_beyond(earlier));
+        self.transfers.horizon = Some(horizon);
+        if has_receded {
+            self.on_policy_change(true);
+        }
     }
 
     /// Disables cached NIP-77 fingerprints, which need a local side that reports its removals.

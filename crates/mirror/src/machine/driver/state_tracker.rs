@@ -4,12 +4,17 @@ use zeolite_client::ConnectionHints;
 use zeolite_proto::Timestamp;
 
 use crate::machine::catch_up::{Context, Trigger};
+use crate::machine::limits::DAY_S;
 use crate::machine::plan::filter_people::short_hash;
 use crate::machine::plan::span::Span;
+use crate::machine::plan::strategy::CheckEffort;
 use crate::machine::plan::window::ChunkKey;
 use crate::machine::sync_state::coverage::{Coverage, FULL_RESCAN_PERIOD_S, RESCAN_STEP_MAX_S};
 use crate::machine::sync_state::record::State;
 use crate::machine::transfers::{Mark, Transfers};
+
+/// How long to rely on what may change without notice, such as an upstream's rejections.
+const EXPIRY_S: u64 = 7 * DAY_S;
 
 /// The live subscription extends the coverage in steps of at least this many seconds.
 const LIVE_COVERAGE_STEP_S: u64 = 10;
@@ -51,12 +56,17 @@ impl StateTracker {
         let wall = ctx.peer.wall();
         ctx.transfers.ledger.reseed_samples(short_hash(wall.0.to_string()));
         let since = *self.state.ids_since.get_or_insert(wall.0);
-        // Also expire the state if the clock has gone backwards.
-        if wall.0 < since || wall.0 - since >= ctx.strategy.expiry_s {
+        let is_clock_set_back = wall.0 < since;
+        if is_clock_set_back || wall.0 - since >= EXPIRY_S {
             self.state.ids_since = Some(wall.0);
             self.state.connection_hints = None;
             ctx.peer.known_mut().habits_mut().checked_lists = None;
-            ctx.retry_all();
+            if is_clock_set_back {
+                // Events were judged by their age, which the clock had overstated.
+                ctx.retry_all();
+            } else {
+                expire_marks(ctx);
+            }
         }
         let Some(audited_at) = self.state.audited_at.filter(|at| *at <= wall.0) else {
             self.state.audited_at = None;
@@ -158,6 +168,21 @@ impl StateTracker {
         coverage.stage_live(chunks, span, events, transfers.inbox.take_ticket());
         self.set_live_since(Some(until), transfers);
         Some(span)
+    }
+}
+
+/// Retries the events that a side may have come to accept or serve without notice. That leaves out
+/// events that are too old, and the rejections of a store with a horizon, which reports its changes.
+fn expire_marks(ctx: &mut Context<'_>) {
+    [Mark::Withheld, Mark::Refused, Mark::Unlisted].into_iter().for_each(|mark| ctx.retry(mark));
+    let is_reported = ctx.transfers.horizon.is_some();
+    if !is_reported {
+        ctx.retry(Mark::Blocked);
+        ctx.retry(Mark::Outdated);
+    }
+    // A collector verifies a set only when it has no digest, or its oldest range has changed.
+    if !is_reported || ctx.strategy.effort_between_audits == CheckEffort::Brief {
+        ctx.coverage.forget_digests();
     }
 }
 

@@ -377,8 +377,10 @@ impl Download {
         if !self.wanted.contains(&id) {
             return false;
         }
-        if let Some(batch) =
-            self.batches.iter().find(|it| it.ids.iter().any(|(missed, came)| missed.id == id && !came))
+        if let Some(batch) = self
+            .batches
+            .iter()
+            .find(|it| it.ids.iter().any(|(missed, came)| missed.id == id && !came))
         {
             return self.handle_event(batch.request, event, client);
         }

@@ -1,8 +1,6 @@
 //! Routes each relay message to the peer component that is waiting for it.
 
-use zeolite_client::{
-    Action, Asker, Refusal, Refused, Reply, denies_login, denies_negentropy,
-};
+use zeolite_client::{Action, Asker, Refusal, Refused, Reply, denies_login, denies_negentropy};
 use zeolite_proto::{Event, FromRelay};
 
 use super::paging::AddEventResult;

@@ -158,6 +158,11 @@ impl Spans {
         other.gaps(Span::ALL).iter().for_each(|gap| self.remove(gap));
     }
 
+    /// The parts of `span` that are in this set.
+    pub(in crate::machine) fn within(&self, span: Span) -> Self {
+        Self(self.iter().filter_map(|known| known.intersect(span)).collect())
+    }
+
     /// The parts of `span` that are not in this set.
     pub(in crate::machine) fn gaps(&self, span: Span) -> Self {
         let mut gaps = Self(vec![span]);

@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
-use crate::machine::limits::{DAY_S, RANGE_SPLIT_DEPTH_MAX};
+use crate::machine::limits::RANGE_SPLIT_DEPTH_MAX;
 use crate::settings::Settings;
-
-const WEEK_S: u64 = 7 * DAY_S;
 
 /// How thoroughly a catch-up verifies the upstream's responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,13 +28,11 @@ pub(in crate::machine) struct Strategy {
     pub subject: SyncSubject,
     /// Whether to save digests. They require a store that reports its removals.
     pub keeps_digests: bool,
-    /// The store's policy evicts events. They are not downloaded again until that policy changes or
-    /// the digests expire, because the store would only reject them.
+    /// The store's policy evicts events. They are not downloaded again until that policy changes,
+    /// because the store would only reject them.
     pub store_evicts: bool,
     /// How many times a digest's ranges may be split. Zero for people, whose sets are small.
     pub refinements_max: u32,
-    /// How long remembered ids and digests are trusted.
-    pub expiry_s: u64,
     /// The effort for catch-ups other than audits, which always use `CheckEffort::Full`.
     pub effort_between_audits: CheckEffort,
     /// How long to wait for the `EOSE` of the live subscription before going on without it.
@@ -52,8 +48,6 @@ impl Strategy {
             keeps_digests: !settings.dry_run,
             store_evicts: false,
             refinements_max: RANGE_SPLIT_DEPTH_MAX,
-            // A live mirror retries skipped events daily, as the store may accept them by then.
-            expiry_s: if settings.is_one_shot() { WEEK_S } else { DAY_S },
             effort_between_audits: CheckEffort::Full,
             tail_eose_max: Duration::from_secs(20),
             first_response_max: None,
@@ -72,7 +66,6 @@ impl Strategy {
             keeps_digests: self.keeps_digests,
             store_evicts: self.store_evicts,
             refinements_max: if subject == SyncSubject::People { 0 } else { RANGE_SPLIT_DEPTH_MAX },
-            expiry_s: WEEK_S,
             effort_between_audits: CheckEffort::Brief,
             tail_eose_max: Duration::from_secs(2),
             first_response_max: is_discovered.then_some(Duration::from_secs(5)),

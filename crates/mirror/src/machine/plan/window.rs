@@ -33,6 +33,8 @@ pub(in crate::machine) struct Chunk {
     pub filter: Filter,
     pub key: ChunkKey,
     pub role: Role,
+    /// The chunk that this one was cut from, if it holds kept events behind the store's horizon.
+    pub parent: Option<ChunkKey>,
     members: OnceLock<Option<FilterPeople>>,
 }
 
@@ -55,7 +57,26 @@ impl Window {
         let span = Span::of(filter)?;
         let filter = Filter { since: None, until: None, limit: None, ..filter.clone() };
         let key = short_hash(filter.to_string());
-        Some(Self { chunk: Arc::new(Chunk { filter, key, role, members: OnceLock::new() }), span })
+        let chunk = Chunk { filter, key, role, parent: None, members: OnceLock::new() };
+        Some(Self { chunk: Arc::new(chunk), span })
+    }
+
+    /// A window for those of this window's events that `filter` matches, behind the store's horizon.
+    pub(super) fn kept(&self, filter: &Filter, span: Span) -> Self {
+        let Chunk { key: parent, role, .. } = *self.chunk;
+        let key = short_hash(format!("{parent} {filter}"));
+        let chunk = Chunk {
+            filter: filter.clone(),
+            key,
+            role,
+            parent: Some(parent),
+            members: OnceLock::new(),
+        };
+        Self { chunk: Arc::new(chunk), span }
+    }
+
+    pub(in crate::machine) fn is_kept(&self) -> bool {
+        self.chunk.parent.is_some()
     }
 
     pub(in crate::machine) fn filter(&self) -> Filter {

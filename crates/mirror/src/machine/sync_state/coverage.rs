@@ -118,6 +118,17 @@ impl Coverage {
         gaps.iter().rev().collect()
     }
 
+    /// Gives each kept window the spans that its parent read before they fell behind the store's horizon.
+    pub(in crate::machine) fn inherit_from_parents(&mut self, windows: &[Window], wall: Timestamp) {
+        for window in windows {
+            let Some(parent) = window.chunk.parent else { continue };
+            let inherited = self.chunks.get(&parent).map(|it| it.spans.within(window.span));
+            let covered = self.chunks.entry(window.chunk.key).or_default();
+            covered.spans.extend(inherited.unwrap_or_default().iter());
+            covered.used_at = wall.0;
+        }
+    }
+
     /// Starts a pagination round: clears the exclusions and drops long-unused chunks.
     pub(in crate::machine) fn begin_round(&mut self, wall: Timestamp) {
         self.excluded.clear();

@@ -45,7 +45,7 @@ pub(in crate::machine) struct PackedIds(#[serde(with = "base64_text")] pub Vec<u
 pub(in crate::machine) struct State {
     /// The Unix time at which the latest audit began.
     pub audited_at: Option<u64>,
-    /// The Unix time at which the remembered ids, the digests and the connection hints last expired.
+    /// The Unix time at which remembered ids and the connection hints last expired.
     pub ids_since: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connection_hints: Option<ConnectionHints>,
@@ -70,6 +70,11 @@ pub(in crate::machine) struct IdLists {
     #[serde(with = "base64_text")]
     pub refused: Vec<u8>,
     pub refused_sample: RejectionSample,
+    #[serde(with = "base64_text", skip_serializing_if = "Vec::is_empty")]
+    pub too_old: Vec<u8>,
+    /// The latest message with which a relay rejected an event in `too_old`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub too_old_reason: String,
     #[serde(with = "base64_text")]
     pub unlisted: Vec<u8>,
     /// Ids for detecting upstream data loss. `None` in older files, whose `refused` has `unlisted`.

@@ -3,24 +3,55 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use zeolite_proto::EventId;
+use zeolite_proto::{Event, EventId, Kind, Timestamp};
 
 use crate::machine::plan::filter_people::short_hash;
 use crate::machine::results::verdict::{
     Evidence, LOCAL_REJECTIONS, Observation, UPLOAD_REJECTIONS,
 };
 
-const EVENTS_PER_REASON: u8 = 4;
-const EVENTS_MAX: usize = 32;
+/// How many events a catch-up retries, for each reason and in all. Ten rejections in a row risk a ban.
+const DRAWN_PER_REASON: usize = 4;
+const DRAWN_MAX: usize = 32;
+
+/// How many events there are to draw from, for each reason and in all.
+const EVENTS_PER_REASON_MAX: usize = 64;
+const EVENTS_MAX: usize = 256;
+
+/// A key consists of a hash of the reason, the 16 bits of the kind, and one of four slots.
+const SLOT_BITS: u32 = 2;
+const KIND_AND_SLOT_MASK: u64 = (1 << (16 + SLOT_BITS)) - 1;
 
 /// The key of the one sampled event that was accepted and dropped. The lowest key is never evicted.
 const DROPPED_KEY: u64 = 0;
 
-/// A few recently rejected events per reason, which are retried to detect a policy change. Uploads
-/// run oldest first, so these are the likeliest to pass a relaxed age limit.
+/// What a sample needs to know about a rejected event.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::machine) struct Rejected {
+    pub id: EventId,
+    pub kind: Kind,
+    pub created_at: u64,
+}
+
+impl Rejected {
+    pub(in crate::machine) fn of(event: &Event) -> Self {
+        Self { id: event.id(), kind: event.kind(), created_at: event.created_at().0 }
+    }
+
+    /// For an event that is not at hand. It counts as very old.
+    pub(in crate::machine) fn of_id(id: EventId) -> Self {
+        Self { id, kind: Kind(0), created_at: 0 }
+    }
+}
+
+/// A few rejected events per reason and kind, which are retried to detect a policy change. It prefers
+/// the events dated closest to the present, since those are the first to pass a relaxed age limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::machine) struct RejectionSample {
     ids: BTreeMap<u64, [u8; 32]>,
+    /// The `created_at` for each key of `ids`. Older files have none.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    dates: BTreeMap<u64, u64>,
     /// The latest event that the other side has without listing it.
     pub unlisted: Option<[u8; 32]>,
     /// A sampled event was accepted on retry, so all rejected events should be retried.
@@ -29,12 +60,57 @@ pub(in crate::machine) struct RejectionSample {
 
 impl RejectionSample {
     /// Adds an event, grouped by reason. Words with digits (timestamps, sizes, ids) are ignored.
-    pub(in crate::machine) fn add(&mut self, id: &EventId, reason: &str) {
+    pub(in crate::machine) fn add(&mut self, event: Rejected, reason: &str, wall: Timestamp) {
         let words: String = reason.split(' ').filter(|it| !it.contains(char::is_numeric)).collect();
-        self.ids.insert(short_hash(words) ^ u64::from(id.0[31] % EVENTS_PER_REASON), id.0);
-        if self.ids.len() > EVENTS_MAX {
-            self.ids.pop_last();
+        let reason = short_hash(words) & !KIND_AND_SLOT_MASK;
+        let slot = u64::from(event.id.0[31]) % (1 << SLOT_BITS);
+        let key = reason | (u64::from(event.kind.0) << SLOT_BITS) | slot;
+        if event.created_at.abs_diff(wall.0) > self.distance_s(key, wall) {
+            return;
         }
+        self.dates.insert(key, event.created_at);
+        if self.ids.insert(key, event.id.0).is_none()
+            && let Some(spare) = self.spare_key(reason, wall)
+        {
+            self.ids.remove(&spare);
+            self.dates.remove(&spare);
+        }
+    }
+
+    /// The key to evict if the sample is too large. Within a reason, the most sampled kind gives one up.
+    fn spare_key(&self, reason: u64, wall: Timestamp) -> Option<u64> {
+        let keys: Vec<u64> =
+            self.ids.range(reason..=reason | KIND_AND_SLOT_MASK).map(|(key, _)| *key).collect();
+        if keys.len() <= EVENTS_PER_REASON_MAX {
+            return self.ids.keys().next_back().copied().filter(|_| self.ids.len() > EVENTS_MAX);
+        }
+        let of_kinds = keys.chunk_by(|a, b| a >> SLOT_BITS == b >> SLOT_BITS);
+        let sized = of_kinds.flat_map(|keys| keys.iter().map(|key| (keys.len(), *key)));
+        sized.max_by_key(|(len, key)| (*len, self.distance_s(*key, wall))).map(|(_, key)| key)
+    }
+
+    fn distance_s(&self, key: u64, wall: Timestamp) -> u64 {
+        self.dates.get(&key).map_or(u64::MAX, |date| date.abs_diff(wall.0))
+    }
+
+    /// The events to retry: for each reason the one dated closest to `wall`, and those with the lowest `rank`.
+    pub(in crate::machine) fn draw(
+        &self,
+        wall: Timestamp,
+        rank: impl Fn(&EventId) -> u64,
+    ) -> Vec<EventId> {
+        let events: Vec<(u64, EventId)> =
+            self.ids.iter().map(|(key, id)| (*key, EventId(*id))).collect();
+        let mut drawn = Vec::new();
+        for of_reason in events.chunk_by(|(a, _), (b, _)| a ^ b <= KIND_AND_SLOT_MASK) {
+            let closest = of_reason.iter().min_by_key(|(key, _)| self.distance_s(*key, wall));
+            let mut ranked = of_reason.to_vec();
+            ranked.sort_by_key(|event| (Some(event) != closest, rank(&event.1)));
+            drawn.extend(ranked.into_iter().take(DRAWN_PER_REASON).map(|(_, id)| id));
+        }
+        drawn.truncate(DRAWN_MAX);
+        drawn.extend(self.unlisted.map(EventId));
+        drawn
     }
 
     pub(in crate::machine) fn set_dropped(&mut self, id: &EventId) {
@@ -45,22 +121,25 @@ impl RejectionSample {
         self.ids.get(&DROPPED_KEY) == Some(&id.0)
     }
 
-    pub(in crate::machine) fn ids(&self) -> impl Iterator<Item = EventId> {
-        self.ids.values().copied().chain(self.unlisted).map(EventId)
-    }
-
     pub(in crate::machine) fn remove(&mut self, id: &EventId) {
-        self.ids.retain(|_, sampled| *sampled != id.0);
+        self.retain(|sampled| sampled != id);
         self.unlisted.take_if(|sampled| *sampled == id.0);
     }
 
-    pub(in crate::machine) fn clear_rejected(&mut self) {
-        *self = Self { unlisted: self.unlisted, ..Self::default() };
+    /// Starts afresh, but keeps `unlisted` and the rejected events that match the predicate.
+    pub(in crate::machine) fn clear_except(&mut self, is_kept: impl Fn(&EventId) -> bool) {
+        self.retain(is_kept);
+        self.is_overturned = false;
+    }
+
+    fn retain(&mut self, is_kept: impl Fn(&EventId) -> bool) {
+        self.ids.retain(|_, id| is_kept(&EventId(*id)));
+        self.dates.retain(|key, _| self.ids.contains_key(key));
     }
 
     pub(in crate::machine) fn record_passed(&mut self, id: &EventId) {
-        let is_sampled = self.ids().any(|sampled| sampled == *id);
-        self.is_overturned |= is_sampled;
+        self.is_overturned |=
+            self.ids.values().chain(&self.unlisted).any(|sampled| *sampled == id.0);
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use zeolite_proto::{Event, EventId};
+use zeolite_proto::{Event, EventId, Kind};
 
 use crate::machine::limits::INGEST_BYTES_MAX;
 use crate::machine::peer::Capacity;
@@ -24,6 +24,7 @@ pub(in crate::machine) enum Origin {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::machine) struct Entry {
     pub origin: Origin,
+    pub kind: Kind,
     pub created_at: u64,
     bytes: usize,
     /// The earliest barrier that cannot complete until this event has an outcome.
@@ -57,8 +58,9 @@ impl IngestQueue {
         let last = self.by_ticket.len() - 1;
         let ticket = Ticket(self.oldest.0 + last as u64);
         let bytes = event.record_bytes();
-        self.awaiting_outcome
-            .insert(id, Entry { origin, created_at: event.created_at().0, bytes, ticket });
+        let entry =
+            Entry { origin, kind: event.kind(), created_at: event.created_at().0, bytes, ticket };
+        self.awaiting_outcome.insert(id, entry);
         self.by_ticket[last] += 1;
         self.bytes += bytes;
         self.catch_up_events += usize::from(origin != Origin::Live);

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use zeolite_client::is_too_old;
 use zeolite_proto::EventId;
 
 use super::loss_detector::LossDetector;
@@ -36,6 +37,8 @@ pub(in crate::machine) enum Mark {
     Skipped,
     /// The upstream rejects the event, or accepts and silently drops it.
     Refused,
+    /// A relay rejects the event for its age, which only grows. The relay may be the `--into` one.
+    TooOld,
     /// The upstream has the event but does not list it, or has superseded or deleted it.
     Unlisted,
     /// The upstream accepted the event during this catch-up, on this connection.
@@ -51,9 +54,16 @@ pub(in crate::machine) enum Mark {
 }
 
 impl Mark {
-    /// The marks that are saved across restarts.
-    pub(in crate::machine) const PERSISTED: [Self; 5] =
-        [Self::Outdated, Self::Blocked, Self::Withheld, Self::Refused, Self::Unlisted];
+    /// The marks that are saved across restarts. `TooOld` is first, so that clearing them in order
+    /// empties the samples.
+    pub(in crate::machine) const PERSISTED: [Self; 6] = [
+        Self::TooOld,
+        Self::Outdated,
+        Self::Blocked,
+        Self::Withheld,
+        Self::Refused,
+        Self::Unlisted,
+    ];
 }
 
 const MARK_COUNT: usize = Mark::Ephemeral as usize + 1;
@@ -70,6 +80,7 @@ pub(in crate::machine) struct Ledger {
     pub blocked_sample: RejectionSample,
     pub refused_sample: RejectionSample,
     pub withheld_sample: Vec<EventId>,
+    too_old_reason: String,
     /// The latest uploads accepted by an upstream without NIP-77, oldest first, and a snapshot of
     /// them from the start of this connection. A relay that is rolled back loses these first.
     latest_uploads: Vec<EventId>,
@@ -115,9 +126,10 @@ impl Ledger {
     }
 
     pub(in crate::machine) fn clear(&mut self, mark: Mark) {
+        let is_too_old = |id: &EventId| self.marks[Mark::TooOld as usize].contains(id);
         match mark {
-            Mark::Blocked => self.blocked_sample = RejectionSample::default(),
-            Mark::Refused => self.refused_sample.clear_rejected(),
+            Mark::Blocked => self.blocked_sample.clear_except(is_too_old),
+            Mark::Refused => self.refused_sample.clear_except(is_too_old),
             Mark::Unlisted => self.refused_sample.unlisted = None,
             Mark::Withheld => self.withheld_sample.clear(),
             _ => {}
@@ -126,13 +138,33 @@ impl Ledger {
         self.changes += u64::from(Mark::PERSISTED.contains(&mark));
     }
 
+    /// Records a relay's rejection, under `mark` unless it is for the event's age.
+    pub(super) fn mark_rejected(&mut self, id: &EventId, reason: &str, mark: Mark) {
+        if is_too_old(reason) {
+            reason.clone_into(&mut self.too_old_reason);
+            self.mark(id, Mark::TooOld);
+        } else {
+            self.mark(id, mark);
+        }
+    }
+
+    /// The latest reason for `Mark::TooOld`, and the number of events with that mark, if any.
+    pub(in crate::machine) fn too_old(&self) -> Option<(&str, u64)> {
+        let events = self.count(Mark::TooOld);
+        (events > 0).then_some((&self.too_old_reason, events))
+    }
+
     /// Expires old `Ephemeral` marks.
     pub(in crate::machine) fn set_now(&mut self, now: Duration) {
         self.marks[Mark::Ephemeral as usize].forget_after(EPHEMERAL_TTL, now);
     }
 
     pub(super) fn is_rejected_locally(&self, id: &EventId) -> bool {
-        self.has(id, Mark::Outdated) || self.has(id, Mark::Blocked)
+        self.has(id, Mark::Outdated) || self.is_blocked(id)
+    }
+
+    pub(super) fn is_blocked(&self, id: &EventId) -> bool {
+        self.has(id, Mark::Blocked) || self.has(id, Mark::TooOld)
     }
 
     /// Whether the event's absence from the upstream has a known reason.
@@ -142,7 +174,7 @@ impl Ledger {
 
     /// Whether another upload of this event is expected to change nothing.
     pub(super) fn is_upload_final(&self, id: &EventId) -> bool {
-        self.has(id, Mark::Refused) || self.has(id, Mark::Unlisted)
+        self.has(id, Mark::Refused) || self.has(id, Mark::TooOld) || self.has(id, Mark::Unlisted)
     }
 
     /// Records that the upstream does not have an event that it has accepted.
@@ -258,6 +290,8 @@ impl Ledger {
             withheld: self.marks[Mark::Withheld as usize].to_bytes(),
             blocked: self.marks[Mark::Blocked as usize].to_bytes(),
             refused: self.marks[Mark::Refused as usize].to_bytes(),
+            too_old: self.marks[Mark::TooOld as usize].to_bytes(),
+            too_old_reason: self.too_old_reason.clone(),
             unlisted: self.marks[Mark::Unlisted as usize].to_bytes(),
             witnesses: Some(self.losses.save()),
             blocked_sample: self.blocked_sample.clone(),
@@ -273,6 +307,8 @@ impl Ledger {
         self.marks[Mark::Withheld as usize].extend_from_bytes(&lists.withheld);
         self.marks[Mark::Blocked as usize].extend_from_bytes(&lists.blocked);
         self.marks[Mark::Refused as usize].extend_from_bytes(&lists.refused);
+        self.marks[Mark::TooOld as usize].extend_from_bytes(&lists.too_old);
+        self.too_old_reason.clone_from(&lists.too_old_reason);
         self.marks[Mark::Unlisted as usize].extend_from_bytes(&lists.unlisted);
         if let Some(witnesses) = &lists.witnesses {
             self.losses.restore(witnesses);

@@ -1,12 +1,13 @@
 //! Selects local events for upload, and interprets the upstream's responses.
 
 use zeolite_client::{UploadEvent, UploadOutcome, UploadReason, prefix};
-use zeolite_proto::{Event, EventId};
+use zeolite_proto::{Event, EventId, Timestamp};
 
 use super::read_back::DROPPED;
 use super::{Mark, QueueResult, Transfers};
 use crate::machine::peer::{DownloadEvent, Peer};
 use crate::machine::results::verdict::Observation;
+use crate::machine::sync_state::rejections::Rejected;
 
 /// With `live_only`, the upload queue is this many times larger, because no audit will recover a dropped event.
 const LIVE_ONLY_QUEUE_FACTOR: usize = 4;
@@ -140,13 +141,16 @@ impl Transfers {
     /// Records an upload's progress or outcome, and returns any observation for the verdict.
     pub(in crate::machine) fn record_upload(
         &mut self,
-        event: UploadEvent,
+        update: UploadEvent,
+        event: Option<&Event>,
         peer: &mut Peer,
     ) -> Option<Observation> {
-        match event {
+        match update {
             UploadEvent::Sent => self.counts.sent += 1,
             UploadEvent::EphemeralDropped => self.counts.ephemeral_dropped += 1,
-            UploadEvent::EphemeralAnswered(outcome) => self.count_outcome(&outcome, rejection_label(&outcome)),
+            UploadEvent::EphemeralAnswered(outcome) => {
+                self.count_outcome(&outcome, rejection_label(&outcome))
+            }
             UploadEvent::Done { id, why_sent, outcome } => {
                 let label = rejection_label(&outcome);
                 let outcome = deleted_as_superseded(outcome);
@@ -155,7 +159,8 @@ impl Transfers {
                 }
                 self.count_outcome(&outcome, label);
                 self.with_delivery(|delivery| delivery.record_outcome(id, &outcome));
-                self.mark_outcome(&id, why_sent, &outcome);
+                let sent = event.map_or(Rejected::of_id(id), Rejected::of);
+                self.mark_outcome(sent, why_sent, &outcome, peer.wall());
                 return match outcome {
                     // Whether missing authentication is a failure depends on whether other events get through.
                     UploadOutcome::Barred(_) => None,
@@ -205,12 +210,22 @@ impl Transfers {
         self.ledger.refused_sample.unlisted = Some(id.0);
     }
 
-    pub(in crate::machine) fn record_refused(&mut self, id: &EventId, reason: &str) {
+    pub(in crate::machine) fn record_refused(
+        &mut self,
+        event: Rejected,
+        reason: &str,
+        wall: Timestamp,
+    ) {
         if reason == DROPPED {
-            return self.ledger.mark_dropped(id);
+            return self.ledger.mark_dropped(&event.id);
         }
-        self.ledger.mark(id, Mark::Refused);
-        self.ledger.refused_sample.add(id, reason);
+        // A restore saves its own list for each reason, which expire together.
+        if self.delivery.is_some() {
+            self.ledger.mark(&event.id, Mark::Refused);
+        } else {
+            self.ledger.mark_rejected(&event.id, reason, Mark::Refused);
+        }
+        self.ledger.refused_sample.add(event, reason, wall);
     }
 
     fn count_outcome(&mut self, outcome: &UploadOutcome, label: Option<&'static str>) {
@@ -227,7 +242,14 @@ impl Transfers {
         }
     }
 
-    fn mark_outcome(&mut self, id: &EventId, why_sent: UploadReason, outcome: &UploadOutcome) {
+    fn mark_outcome(
+        &mut self,
+        sent: Rejected,
+        why_sent: UploadReason,
+        outcome: &UploadOutcome,
+        wall: Timestamp,
+    ) {
+        let id = &sent.id;
         let is_compared_again = self.has_store && !self.tracks_presence;
         match outcome {
             UploadOutcome::Accepted | UploadOutcome::Duplicate => {
@@ -257,8 +279,8 @@ impl Transfers {
                 self.ledger.mark(id, Mark::Unlisted);
             }
             UploadOutcome::Protected => self.ledger.mark(id, Mark::Refused),
-            UploadOutcome::Refused(text) => self.record_refused(id, text),
-            UploadOutcome::TooLarge { .. } => self.record_refused(id, "too large"),
+            UploadOutcome::Refused(text) => self.record_refused(sent, text, wall),
+            UploadOutcome::TooLarge { .. } => self.record_refused(sent, "too large", wall),
             UploadOutcome::Failed(_) => self.ledger.mark(id, Mark::Failed),
             UploadOutcome::Barred(text) => {
                 self.ledger.mark(id, Mark::Skipped);

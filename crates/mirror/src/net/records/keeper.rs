@@ -27,6 +27,9 @@ const SAVED_BYTES_PER_S: u64 = 100_000;
 /// which tend to fail together.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
+/// How often a running mirror looks for a new policy state. A web of trust changes all the time.
+const POLICY_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+
 const SAVE_WARNING: &str = "cannot save the sync state";
 const LOAD_WARNING: &str = "cannot use the saved sync state; starting a full resync";
 
@@ -44,6 +47,7 @@ pub(in crate::net) struct SyncStatePersister {
     /// The save in progress, which returns the earliest time for the next one.
     saving: Option<JoinHandle<Result<Instant, BoxError>>>,
     next_save: Instant,
+    next_policy_check: Instant,
     has_warned: bool,
 }
 
@@ -83,12 +87,18 @@ impl SyncStatePersister {
             saved_changes: 0,
             saving: None,
             next_save: Instant::now(),
+            next_policy_check: Instant::now() + POLICY_CHECK_INTERVAL,
             has_warned: false,
         };
         if let Some(saved) = saved {
             machine.resume(saved.record);
             match saved.terms {
-                Some(terms) if terms.settings != keeper.terms.settings => machine.retry_all(),
+                Some(terms)
+                    if terms.settings != keeper.terms.settings
+                        && terms.exact_settings != keeper.terms.exact_settings =>
+                {
+                    machine.retry_all()
+                }
                 Some(terms) if terms.policy_state == keeper.terms.policy_state => {}
                 _ => machine.retry_blocked(),
             }
@@ -114,6 +124,23 @@ impl SyncStatePersister {
         });
         spans.into_iter().for_each(|span| machine.mark_unsynced(span));
         self.removals = bytes;
+    }
+
+    /// Once a day, retries the rejected events if the policy state has changed.
+    pub(in crate::net) fn check_policy_state(
+        &mut self,
+        read: impl FnOnce() -> String,
+        machine: &mut Machine,
+    ) {
+        if Instant::now() < self.next_policy_check {
+            return;
+        }
+        self.next_policy_check = Instant::now() + POLICY_CHECK_INTERVAL;
+        let policy_state = digest(read());
+        if policy_state != self.terms.policy_state {
+            self.terms.policy_state = policy_state;
+            machine.retry_blocked();
+        }
     }
 
     /// Starts a save if the state has changed and the rate limit allows it. Call once a second.
@@ -179,9 +206,15 @@ impl SyncStatePersister {
 fn rejection_inputs(policy_state: &str, settings: &Settings) -> RejectionInputs {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     let bounds = settings.all_filters().iter().flat_map(|filter| [filter.since, filter.until]);
-    let ages: Vec<_> = bounds.map(|bound| now.checked_sub(bound?.0)?.checked_ilog2()).collect();
-    let settings = format!("{ages:?} {:?}", settings.up_plugin.as_deref().map(revision));
-    RejectionInputs { policy_state: digest(policy_state), settings: digest(settings) }
+    let times: Vec<_> = bounds.map(|bound| Some(bound?.0)).collect();
+    let ages: Vec<_> =
+        times.iter().map(|time| now.checked_sub((*time)?)?.checked_ilog2()).collect();
+    let plugin = settings.up_plugin.as_deref().map(revision);
+    RejectionInputs {
+        policy_state: digest(policy_state),
+        settings: digest(format!("{ages:?} {plugin:?}")),
+        exact_settings: Some(digest(format!("{times:?} {plugin:?}"))),
+    }
 }
 
 /// The name is a hash, because the URL may contain a secret. It excludes `since` and `until`,

@@ -301,6 +301,7 @@ impl Upstream {
             }
             Outcome::Duplicate => texts.duplicate,
             Outcome::Superseded => texts.superseded,
+            Outcome::Blocked(reason) => return out.ok(event, false, &reason.to_string()),
             _ => texts.deleted,
         };
         out.ok(event, accepted, text);

@@ -54,6 +54,11 @@ impl InitialSync {
         }
     }
 
+    pub(super) fn is_running(&self, app: &AppState) -> bool {
+        !self.is_done.load(Ordering::Relaxed)
+            && app.journal.as_ref().is_some_and(|journal| !journal.is_synced(&self.mirror))
+    }
+
     /// During the initial sync, returns a batch to end once the events are stored. `rejections` has
     /// one entry per event.
     pub(super) fn begin_batch(

@@ -85,6 +85,17 @@ impl Queue {
         self.is_syncing_deletions = true;
     }
 
+    /// Queues the parts of kept windows that lie in the `changed` spans.
+    pub(super) fn push_kept(&mut self, windows: Vec<Window>, changed: &Spans) {
+        for window in windows {
+            let changed = changed.within(window.span);
+            if !changed.is_empty() {
+                let task = CompareTask::new(window, false);
+                self.waiting.push_back(CompareTask { changed: Some(changed), ..task });
+            }
+        }
+    }
+
     /// Hands all windows with this role to pagination, or every window if the role is `Main`.
     pub(super) fn fall_back(&mut self, window: Window) {
         let role = window.chunk.role;

@@ -48,6 +48,10 @@ impl Comparing {
         ctx: &mut Context<'_>,
     ) {
         match refused.kind {
+            // The parts that the store keeps may be small enough.
+            Refusal::TooLarge if self.cut(&task.window).is_some() => {
+                self.queue.waiting.push_front(CompareTask::new(task.window, false));
+            }
             Refusal::TooLarge => self.split(task.window, refused.text, ctx),
             _ => self.replan_reason = Some(ReplanReason::Refused(task.window, refused)),
         }
@@ -90,6 +94,10 @@ impl Comparing {
         refused: Refused,
         ctx: &mut Context<'_>,
     ) {
+        if window.is_kept() {
+            self.replan_reason = Some(ReplanReason::Refused(window, refused));
+            return;
+        }
         let role = window.chunk.role;
         self.queue.fall_back(window);
         self.retries.interruptions = 0;

@@ -1,0 +1,121 @@
+//! Uploads of an archive whose older part the relay rejects.
+
+use std::time::Duration;
+
+use rand::{RngExt, SeedableRng};
+use zeolite_mirror::{Direction, End, Settings, Side};
+use zeolite_proto::{Event, Filter};
+use zeolite_testkit::{TestRng, for_seeds};
+
+use crate::simulator::{START_TIME, Simulator};
+use crate::support::{HOUR, history, ids, mirror, note, once};
+use crate::upstream::{EventRate, Profile};
+use crate::upstream_behaviour::Behaviour;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The seconds between two events of an archive.
+const STEP_S: u64 = 100_000;
+
+/// A strfry that accepts this many of an archive's newest events.
+fn accepting(events: u64) -> Behaviour {
+    Behaviour { age_max_s: events * STEP_S - STEP_S / 2, ..Profile::Strfry111.behaviour() }
+}
+
+fn upload<'r>(
+    once: bool,
+    behaviour: Behaviour,
+    events: &[Event],
+    rng: &'r mut TestRng,
+) -> Simulator<'r> {
+    let settings = Settings { dir: Direction::Up, once, ..Settings::default() };
+    let mut simulator = mirror(settings, behaviour, &[], rng);
+    events.iter().for_each(|event| _ = simulator.local.store.publish(event));
+    simulator
+}
+
+#[test]
+fn old_events_add_few_round_trips_to_an_upload() {
+    let events = history(2_000, STEP_S, &[1, 1, 6, 7]);
+    for (accepted, round_trips_max) in [(2_000, 30), (500, 30), (20, 25), (1, 20)] {
+        let rng = &mut TestRng::seed_from_u64(1);
+        let mut simulator = upload(true, accepting(accepted), &events, rng);
+        simulator.latency = SECOND;
+        assert_eq!((simulator.end(), simulator.counts().accepted), (End::Converged, accepted));
+        assert_eq!(simulator.counts().refused, 2_000 - accepted);
+        assert!(simulator.now().as_secs() <= round_trips_max, "{accepted}: {:?}", simulator.now());
+    }
+}
+
+#[test]
+fn backlog_is_uploaded_newest_first() {
+    let events = history(200, 10, &[1]);
+    for_seeds(6, |rng| {
+        let mut behaviour =
+            if rng.random() { Behaviour::default() } else { Behaviour::without_negentropy() };
+        behaviour.event_rate = Some(EventRate::HAVEN);
+        let mut simulator = upload(true, behaviour.clone(), &events, rng);
+        simulator.run(HOUR / 2);
+        assert_eq!(ids(&simulator.upstream.store.query(&Filter::new())), ids(&events[..100]));
+
+        let mut pair = Simulator::between_relays(once(), [Behaviour::default(), behaviour], rng);
+        events.iter().for_each(|event| _ = pair.upstream.store.publish(event));
+        pair.run(HOUR / 2);
+        let stored = pair.into.expect("a relay").store.query(&Filter::new());
+        // The first few events leave before the others have been downloaded.
+        assert!(ids(&stored).intersection(&ids(&events[..100])).count() > 90);
+    });
+}
+
+#[test]
+fn live_event_goes_ahead_of_a_backlog() {
+    let events = history(400, 10, &[1]);
+    let rate = EventRate::Bucket { burst: 5, refill: 5, period: SECOND };
+    let behaviour = Behaviour { event_rate: Some(rate), ..Behaviour::default() };
+    for_seeds(4, |rng| {
+        let new = note(START_TIME + 10, 1);
+        let mut simulator = upload(false, behaviour.clone(), &events, rng);
+        simulator.publish_local_at(10 * SECOND, new.clone());
+        simulator.run(14 * SECOND);
+        assert!(simulator.upstream.store.get(&new.id()).is_some());
+
+        let relays = [Behaviour::default(), behaviour.clone()];
+        let mut pair = Simulator::between_relays(Settings::default(), relays, rng);
+        events.iter().for_each(|event| _ = pair.upstream.store.publish(event));
+        pair.publish_at(Side::From, 10 * SECOND, new.clone());
+        pair.run(14 * SECOND);
+        assert!(pair.into.expect("a relay").store.get(&new.id()).is_some());
+    });
+}
+
+#[test]
+fn relaxed_age_limit_is_noticed_in_the_next_catch_up() {
+    let events = history(600, STEP_S, &[1, 7]);
+    for_seeds(10, |rng| {
+        let (once, accepted) = (rng.random(), rng.random_range(1..400));
+        let mut simulator = upload(once, accepting(accepted), &events, rng);
+        simulator.run(HOUR / 2);
+        let relaxed = accepted + simulator.rng.random_range(1..200);
+        simulator.upstream.behaviour = accepting(relaxed);
+        if once {
+            simulator.restart(simulator.machine.settings().clone(), SECOND);
+        }
+        simulator.run(HOUR * 3 / 2);
+        assert_eq!(simulator.upstream.store.query(&Filter::new()).len() as u64, relaxed);
+    });
+}
+
+/// The rejected events of the other kind are newer, and stay rejected.
+#[test]
+fn rule_that_is_lifted_for_one_kind_is_noticed() {
+    let (reactions, old_notes) = (history(300, 10, &[7]), history(300, STEP_S, &[1]));
+    let events = [&reactions[..], &old_notes[1..]].concat();
+    for_seeds(4, |rng| {
+        let behaviour = Behaviour { refused: ids(&events), ..Behaviour::default() };
+        let mut simulator = upload(false, behaviour, &events, rng);
+        simulator.run(HOUR / 2);
+        simulator.upstream.behaviour.refused = ids(&reactions);
+        simulator.run(HOUR * 20);
+        assert_eq!(ids(&simulator.upstream.store.query(&Filter::new())), ids(&old_notes[1..]));
+    });
+}
