@@ -97,7 +97,10 @@ pub(super) fn run(bench: &Bench<'_>, events: usize) -> anyhow::Result<Vec<Row>> 
                 number(idle, 1),
             ),
         Row::new("time of a second run", format!("{:.1} s", second.seconds))
-            .with_target(format!("at most {SECOND_RUN_SECONDS_MAX} s"), second.seconds <= SECOND_RUN_SECONDS_MAX)
+            .with_target(
+                format!("at most {SECOND_RUN_SECONDS_MAX} s"),
+                second.seconds <= SECOND_RUN_SECONDS_MAX,
+            )
             .with_page_value("mixed relays: second run, seconds", number(second.seconds, 1)),
     ])
 }
