@@ -21,8 +21,11 @@ type BenchRound<'a> = Box<dyn FnMut() -> usize + 'a>;
 
 fn main() {
     let is_short = std::env::args().any(|arg| arg == "--short");
-    let (rounds, lens): (_, &[usize]) =
-        if is_short { (20, &[4, 16, 64, 256, 1024]) } else { (50, &[4, 16, 64, 256, 1024, 4096]) };
+    let (rounds, lens): (_, &[usize]) = if is_short {
+        (20, &[1, 2, 4, 16, 64, 256, 1024])
+    } else {
+        (50, &[1, 2, 4, 8, 16, 64, 256, 1024, 4096])
+    };
     let signed = sign(4096);
     let backends: Vec<_> =
         Backend::ALL.into_iter().filter(|backend| backend.is_available()).collect();

@@ -1,11 +1,12 @@
-//! Long-running differential test of batch verification against k256.
+//! Long-running differential test of single and batch verification against k256.
 //!
 //! ```text
 //! cargo run --release -p bip340-batch --example differential -- ITEMS [SEED]
 //! ```
 //!
 //! Each batch mixes valid, mutated and crafted signatures (`tests/adversary`), and runs on every
-//! backend that the CPU supports. The first mismatch prints its seed and exits.
+//! backend that the CPU supports. Each signature is also verified on its own. The first mismatch
+//! prints its seed and exits.
 #![allow(clippy::print_stdout, reason = "the program reports")]
 
 #[path = "../tests/adversary/mod.rs"]
@@ -47,7 +48,7 @@ fn main() {
     let (done, right) = (done.into_inner(), right.into_inner());
     let names: Vec<_> = verifiers.iter().map(|(name, _)| name.as_str()).collect();
     println!(
-        "{done} items, {right} of them right, the same by k256 and by {}, in {:.0} s",
+        "{done} items, {right} of them right, the same by k256, by single verification and by {}, in {:.0} s",
         names.join(" and "),
         start.elapsed().as_secs_f64()
     );
@@ -82,8 +83,9 @@ fn run_pool(seed: u64, verifiers: &[(String, Verifier)], done: &AtomicU64, right
 /// Exits if a verifier disagrees with k256. Returns the number of valid signatures.
 fn compare(items: &[SignedMessage], verifiers: &[(String, Verifier)], position: &str) -> usize {
     let expected: Vec<bool> = items.iter().map(expected).collect();
-    for (name, verifier) in verifiers {
-        let results = verifier.verify_batch(items);
+    let alone = items.iter().map(|(key, message, sig)| verifiers[0].1.verify(key, message, sig));
+    let batches = verifiers.iter().map(|(name, it)| (name.as_str(), it.verify_batch(items)));
+    for (name, results) in batches.chain([("single verification", alone.collect())]) {
         if let Some(index) = (0..items.len()).find(|index| results[*index] != expected[*index]) {
             println!("{position}, item {index}: k256 says {}, {name} does not", expected[index]);
             std::process::exit(1);

@@ -22,10 +22,13 @@ use crate::adversary;
 /// Large enough for equal points to share a bucket, and for two levels of bisection.
 const ITEMS_MAX: usize = 48;
 
-/// Panics if any backend's result differs from k256's.
+/// Panics if single verification or any backend disagrees with k256.
 pub(crate) fn check(data: &[u8]) {
     let items = read_batch(data);
     let expected: Vec<bool> = items.iter().map(adversary::expected).collect();
+    let verifier = Verifier::new(16);
+    let alone = items.iter().map(|(key, message, sig)| verifier.verify(key, message, sig));
+    assert_eq!(alone.collect::<Vec<_>>(), expected, "single verification");
     for backend in Backend::ALL.into_iter().filter(|it| it.is_available()) {
         let results = Verifier::with_backend(16, backend).verify_batch(&items);
         assert_eq!(results, expected, "{backend:?}");

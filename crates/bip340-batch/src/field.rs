@@ -96,6 +96,20 @@ impl Fe {
         *self + *self
     }
 
+    /// Divides by two. An odd value is first made even by adding p.
+    #[inline]
+    pub(crate) fn half(&self) -> Self {
+        let if_odd = (self.0[0] & 1).wrapping_neg();
+        let ([a, b, c, d], carry) =
+            plus(&self.0, &[FOLD_256.wrapping_neg() & if_odd, if_odd, if_odd, if_odd]);
+        Self([
+            a >> 1 | b << 63,
+            b >> 1 | c << 63,
+            c >> 1 | d << 63,
+            d >> 1 | u64::from(carry) << 63,
+        ])
+    }
+
     /// Adds a number below 2^68 to `words`, modulo p.
     #[inline]
     fn plus_small(words: &[u64; 4], [low, high]: [u64; 2]) -> Self {
@@ -286,6 +300,7 @@ mod tests {
                 ("a - b", a - b, a_256 + b_256.negate(1)),
                 ("-a", -a, a_256.negate(1)),
                 ("2 a", a.double(), a_256.double()),
+                ("a / 2 + a / 2", a.half().double(), a_256),
             ] {
                 let expected = expected.normalize();
                 assert_eq!(

@@ -66,7 +66,7 @@ fn to_half_scalar(value: &U256) -> HalfScalar {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use k256::elliptic_curve::ops::Reduce;
     use k256::{FieldBytes, ProjectivePoint};
     use rand::{RngExt, SeedableRng};
@@ -82,7 +82,7 @@ mod tests {
     }
 
     /// The cube root of one modulo the group's order with lambda (x, y) = (beta x, y).
-    fn lambda() -> Scalar {
+    pub(crate) fn lambda() -> Scalar {
         let lambda = "5363ad4cc05c30e0a5261c028812645a122e22ea20816678df02967c1b23bd72";
         let lambda = <Scalar as Reduce<U256>>::reduce(&U256::from_be_hex(lambda));
         let image = Jacobian::from(Affine::generator().endomorphism());

@@ -1,9 +1,9 @@
 //! Size limits and cost thresholds for batch verification.
 
 /// Smaller batches are verified individually, since the fixed cost (130 doublings and a few
-/// inversions) would cancel the saving. A single verification takes 60 us. In a batch of four, each
-/// signature takes 44 us in portable code and 27 us with SIMD.
-pub(crate) const BATCH_LEN_MIN: usize = 4;
+/// inversions) would cancel the saving. A single verification takes 34 us. In a batch of six, each
+/// signature takes 31 us in portable code and 27 us with AVX2.
+pub(crate) const BATCH_LEN_MIN: usize = 6;
 
 /// Larger inputs are split into several batches. Time per signature falls by a sixth from 1,024 to
 /// 4,096 signatures and little beyond that, while memory keeps growing.

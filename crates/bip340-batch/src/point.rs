@@ -106,9 +106,15 @@ impl Jacobian {
         Self { y: -self.y, ..*self }
     }
 
-    /// As [`Affine::endomorphism`].
-    pub(crate) fn endomorphism(&self) -> Self {
-        Self { x: self.x.mul(&glv::BETA), ..*self }
+    /// X and Y, which are a point of the curve y^2 = x^3 + 7 Z^6, and Z. Not for the identity.
+    pub(crate) fn into_parts(self) -> (Affine, Fe) {
+        debug_assert!(!self.identity, "the identity has no affine form");
+        (Affine { x: self.x, y: self.y }, self.z)
+    }
+
+    /// Maps a point of the curve y^2 = x^3 + 7 z^6 back to ours.
+    pub(crate) fn with_z_times(&self, z: &Fe) -> Self {
+        Self { z: self.z.mul(z), ..*self }
     }
 
     /// Whether it is a point with this x coordinate and an even y.
@@ -124,14 +130,14 @@ impl Jacobian {
         if self.identity {
             return *self;
         }
+        // The usual formula with Z halved, which saves most of its multiplications by 2, 4 and 8.
         let xx = self.x.square();
         let yy = self.y.square();
-        let yyyy = yy.square();
-        let s = self.x.mul(&yy).double().double();
-        let m = xx.double() + xx;
+        let z = self.y.mul(&self.z);
+        let s = self.x.mul(&yy);
+        let m = xx + xx.half();
         let x = m.square() - s.double();
-        let y = m.mul(&(s - x)) - yyyy.double().double().double();
-        let z = self.y.mul(&self.z).double();
+        let y = m.mul(&(s - x)) - yy.square();
         Self { x, y, z, identity: false }
     }
 

@@ -1,4 +1,4 @@
-//! Differential fuzzing of batch verification against k256's single verification.
+//! Differential fuzzing of single and batch verification against k256.
 #![no_main]
 
 #[path = "../../tests/adversary/mod.rs"]
