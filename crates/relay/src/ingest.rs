@@ -32,16 +32,20 @@
 //!   a `Seq` or rejects it. From this point on, queries can see the event.
 //! - **Deliver** (`live/fanout.rs`). Finds the matching subscriptions, and copies the event's JSON
 //!   into their send buffers.
-//! - **Send** (`live/fanout/coalesce.rs`, `live/sender_threads.rs`). The fan-out thread writes to
+//! - **Send** (`live/fanout/coalesce.rs`, `live/sender_threads.rs`). The fan-out writes to
 //!   the first four sockets itself. The rest are written by the sender threads or, if the event has
 //!   at most 16 recipients, by each connection's own task.
 //! - **Commit** (`ingest/stages/commit.rs`, `store/write/committer.rs`). Writes all pending events
 //!   in one LMDB transaction (group commit), and fsyncs.
 //! - **Acknowledge** (`ingest/stages/commit.rs`). Sends `OK`. Duplicates also wait for the commit,
-//!   because the first copy may not be on disk yet.
+//!   because the first copy may not be on disk yet. The committer writes a few `OK`s to their
+//!   sockets itself, unless another commit is waiting.
 //!
 //! A verifier takes whatever is queued as one batch. Batches are numbered and admitted in that
 //! order, so a connection's events are admitted in the order in which they arrived.
+//!
+//! The admitter and the fan-out each have a thread, but a small batch with nothing queued ahead of
+//! it runs through them on the verifier's (`ingest/stages/admit/driver.rs`, `live/driver.rs`).
 //!
 //! # Rejections
 //!
@@ -81,8 +85,9 @@ pub use checks::precheck::EventGate;
 pub(crate) use checks::precheck::check_policy;
 pub(crate) use checks::recheck::PolicyVersion;
 pub(crate) use origin::{BatchOutcomes, Upstream, Verification};
+pub(crate) use stages::admit::driver::{VerifierOutput, run as run_admitter};
 pub(crate) use stages::admit::file_growth::FileGrowth;
-pub(crate) use stages::admit::{AdmitterInput, AdmitterThread, Removals, is_banned};
+pub(crate) use stages::admit::{AdmitterInput, AdmitterStage, Removals, ReorderBuffer, is_banned};
 pub(crate) use stages::commit::{CommitterInput, commit};
 pub(crate) use stages::intake::Ingest;
 pub(crate) use stages::plugin;

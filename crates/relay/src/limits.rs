@@ -190,7 +190,7 @@ pub(crate) const EVENT_BASE_COST: usize = 4;
 pub(crate) const RECORD_BYTES_PER_COST: usize = 1024;
 
 /// The extra cost of an event from a sender without a streak of valid signatures. An invalid one
-/// takes 60 us alone, and up to twice that in a batch without SIMD.
+/// takes 35 to 50 us alone, and up to twice that in a batch without SIMD.
 pub(crate) const UNPROVEN_SENDER_COST: usize = 128;
 
 /// Consecutive valid signatures after which a sender is *proven*, and shares verification batches
@@ -257,6 +257,10 @@ pub(crate) const PLUGIN_REASONS_MAX: usize = 8;
 
 /// The capacity of the admitter's inbox. [`INGEST_BYTES_MAX`] bounds its memory.
 pub(crate) const ADMITTER_INBOX_BATCHES: usize = 256;
+
+/// The largest batch that a stage takes through the next one itself. Larger batches gain more from
+/// running the stages in parallel than from saving a wake-up.
+pub(crate) const INLINE_EVENTS_MAX: usize = 8;
 
 /// Events admitted as one batch. At 3 us each, live events are at most 10 ms late.
 pub(crate) const ADMIT_BATCH_EVENTS_MAX: usize = 2048;
@@ -371,7 +375,7 @@ pub(crate) const SUB_CHANGES_PER_TICK_MAX: usize = 1_024;
 pub(crate) const SHARED_EVENT_BYTES_MIN: usize = 16 << 10;
 
 /// Deliveries of one message that the fan-out itself writes to sockets, if there are several cores.
-/// The senders write the rest.
+/// The senders write the rest. It also limits the `OK`s of one commit that the committer writes.
 pub(crate) const DIRECT_WRITES_MAX: usize = 4;
 
 /// The number of connections per group that the fan-out hands to a sender thread.

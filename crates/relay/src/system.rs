@@ -11,6 +11,7 @@ pub mod log;
 pub(crate) mod memory;
 pub mod permissions;
 pub(crate) mod signature;
+pub(crate) mod stage;
 pub(crate) mod systemd;
 mod thread_pools;
 

@@ -3,19 +3,7 @@
 use serde_json::{Value, json};
 use zeolite_testkit::{BASE, Factory, ids_of};
 
-use crate::support::test_dir;
-
-/// Counts the preload threads' voluntary context switches, as evidence that they have run.
-fn preload_sleeps(pid: u32) -> u64 {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("its threads");
-    let all =
-        threads.flatten().flat_map(|task| std::fs::read_to_string(task.path().join("status")));
-    let sleeps = |status: String| {
-        let (_, count) = status.split_once("\nvoluntary_ctxt_switches:")?;
-        count.split_whitespace().next()?.parse::<u64>().ok()
-    };
-    all.filter(|status| status.starts_with("Name:\tpreload\n")).filter_map(sleeps).sum()
-}
+use crate::support::{test_dir, thread_sleeps};
 
 #[test]
 fn preloaded_events_are_answered_in_order_and_stored_once() {
@@ -34,7 +22,7 @@ fn preloaded_events_are_answered_in_order_and_stored_once() {
     }
     let relay = dir.serve("db");
     let mut client = relay.client();
-    let sleeps = preload_sleeps(relay.pid());
+    let sleeps = thread_sleeps(relay.pid(), "preload");
     let messages: Vec<Value> = sent.iter().map(|event| json!(["EVENT", event])).collect();
     client.send_all(&messages);
     for event in &sent {
@@ -42,7 +30,7 @@ fn preloaded_events_are_answered_in_order_and_stored_once() {
         assert_eq!((&answer[1], &answer[2]), (&event["id"], &json!(true)));
         assert_eq!(answer[3] == "", event["kind"] == 0, "{answer}");
     }
-    assert!(preload_sleeps(relay.pid()) > sleeps, "the events were not preloaded");
+    assert!(thread_sleeps(relay.pid(), "preload") > sleeps, "the events were not preloaded");
 
     dir.ok("reload --db db");
     stored.extend(sent.pop());

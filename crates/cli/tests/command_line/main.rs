@@ -33,6 +33,8 @@ mod large_store;
 mod legacy_output_fields;
 mod lmdb_pages;
 mod logs;
+#[cfg(target_os = "linux")]
+mod lone_events;
 mod lost_configuration;
 mod ownership;
 mod package;

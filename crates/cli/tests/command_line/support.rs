@@ -39,3 +39,16 @@ pub(crate) fn open_terminal() -> (File, File) {
     let program = rustix::fs::open(name, flags, Mode::empty()).expect("its other end");
     (user.into(), program.into())
 }
+
+/// Counts the voluntary context switches of the threads with this name, as evidence that they ran.
+#[cfg(target_os = "linux")]
+pub(crate) fn thread_sleeps(pid: u32, name: &str) -> u64 {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("its threads");
+    let all =
+        threads.flatten().flat_map(|task| std::fs::read_to_string(task.path().join("status")));
+    let sleeps = |status: String| {
+        let (_, count) = status.split_once("\nvoluntary_ctxt_switches:")?;
+        count.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    all.filter(|status| status.starts_with(&format!("Name:\t{name}\n"))).filter_map(sleeps).sum()
+}

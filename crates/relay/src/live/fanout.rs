@@ -45,7 +45,7 @@ use super::deferred_attach::FanoutPosition;
 use crate::conn::ConnId;
 use crate::conn::send_buffer::{Delivery, Flush};
 use crate::limits::{
-    DELIVERY_COST_STEPS, DIRECT_WRITE_EVENTS_MAX, PRIORITY_RECIPIENTS_MAX,
+    DELIVERY_COST_STEPS, DIRECT_WRITE_EVENTS_MAX, INLINE_EVENTS_MAX, PRIORITY_RECIPIENTS_MAX,
     TOKENISED_BYTES_PER_TICK_MAX, UNINDEX_ENTRIES_PER_STEP,
 };
 use crate::live::recent_events::{RecentEphemerals, RecentEvents};
@@ -81,6 +81,12 @@ pub(crate) enum FanoutInput {
     Resumed(Arc<[OwnedSemaphorePermit]>),
     /// Once a second: the time since start.
     Tick(Duration),
+}
+
+impl FanoutInput {
+    pub(super) fn is_from_admitter(&self) -> bool {
+        matches!(self, Self::Admitted(..) | Self::Ephemeral { .. } | Self::RolledBack(_))
+    }
 }
 
 pub(crate) type FanoutSender = mpsc::Sender<FanoutInput>;
@@ -313,6 +319,24 @@ impl Fanout {
                 // The replay job has already recorded the position.
                 Phase::Replaying => continue,
             });
+        }
+    }
+
+    /// Whether the message has a few events, which only a few subscriptions can match.
+    pub(super) fn is_quick(&mut self, input: &FanoutInput) -> bool {
+        // Searches are indexed by their words, and tokenising is too slow to do twice.
+        let mut candidates = self.searches.len();
+        let mut count = |event: &Event| {
+            let document = Document::shared(event.view(), &self.search_kinds).without_text();
+            self.index.candidates(&document, |_| candidates += 1);
+            candidates <= PRIORITY_RECIPIENTS_MAX
+        };
+        match input {
+            FanoutInput::Admitted(events, _) => {
+                events.len() <= INLINE_EVENTS_MAX && events.iter().all(|(_, event)| count(event))
+            }
+            FanoutInput::Ephemeral { event, .. } => count(event),
+            _ => false,
         }
     }
 

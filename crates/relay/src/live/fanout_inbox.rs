@@ -8,8 +8,10 @@ use tokio::sync::mpsc;
 use super::fanout::FanoutInput;
 use crate::limits::FANOUT_INBOX_MESSAGES;
 
+/// The default value has no channel, and serves while the admitter runs the fan-out.
+#[derive(Default)]
 pub(super) struct Inbox {
-    channel: mpsc::Receiver<FanoutInput>,
+    channel: Option<mpsc::Receiver<FanoutInput>>,
     /// The next message from the admitter. Its messages are never reordered.
     event: Option<FanoutInput>,
     /// Lower-priority messages that have already been received from the channel.
@@ -18,33 +20,31 @@ pub(super) struct Inbox {
 
 impl Inbox {
     pub(super) fn new(channel: mpsc::Receiver<FanoutInput>) -> Self {
-        Self { channel, event: None, control: VecDeque::new() }
+        Self { channel: Some(channel), ..Self::default() }
     }
 
     /// Whether a message from the admitter is waiting.
     pub(super) fn has_event(&mut self) -> bool {
         while self.event.is_none()
             && self.control.len() < FANOUT_INBOX_MESSAGES
-            && let Ok(message) = self.channel.try_recv()
+            && let Some(Ok(message)) = self.channel.as_mut().map(mpsc::Receiver::try_recv)
         {
-            match message {
-                FanoutInput::Admitted(..)
-                | FanoutInput::Ephemeral { .. }
-                | FanoutInput::RolledBack(_) => {
-                    self.event = Some(message);
-                }
-                _ => self.control.push_back(message),
+            if message.is_from_admitter() {
+                self.event = Some(message);
+            } else {
+                self.control.push_back(message);
             }
         }
         self.event.is_some()
     }
 
+    pub(super) fn try_next(&mut self) -> Option<FanoutInput> {
+        if self.has_event() { self.event.take() } else { self.control.pop_front() }
+    }
+
     /// Waits for a message; `None` when every sender is gone.
-    pub(super) fn next(&mut self) -> Option<FanoutInput> {
-        if self.has_event() {
-            return self.event.take();
-        }
-        self.control.pop_front().or_else(|| self.channel.blocking_recv())
+    pub(super) fn wait(&mut self) -> Option<FanoutInput> {
+        self.try_next().or_else(|| self.channel.as_mut()?.blocking_recv())
     }
 }
 
@@ -68,7 +68,7 @@ mod tests {
     }
 
     fn order(mut inbox: Inbox) -> Vec<String> {
-        std::iter::from_fn(|| inbox.next()).map(|message| format!("{message:?}")).collect()
+        std::iter::from_fn(|| inbox.try_next()).map(|message| format!("{message:?}")).collect()
     }
 
     #[test]

@@ -30,9 +30,9 @@
 //! | preload | 20 | the disk, on behalf of incoming events |
 //! | verifier | N | queued events |
 //! | plugin | 1 for `policy.plugin`, and 1 per `down_plugin` | verified events, and the plugin's responses |
-//! | admitter | 1 | verified events |
+//! | admitter | 1 | verified events, unless their verifier runs this stage |
 //! | committer | 1 | admitted events, and the disk |
-//! | fan-out | 1 | admitted events, and subscriptions that start or end |
+//! | fan-out | 1 | admitted events, unless the admitter runs this stage, and subscriptions that start or end |
 //! | sender | N | connections that have live events to write |
 //! | query workers | N | queries, counts, replays and reconciliations, one slice at a time |
 //! | members | 1, with `policy.follows_of` | its next check of the contact lists |
@@ -61,20 +61,21 @@ use crate::config::{Config, ExtraSettings};
 use crate::data_dir::retention_floor;
 use crate::ingest::plugin::{PluginContext, PluginThread, PolicyRefusals};
 use crate::ingest::{
-    self, AdmitterInput, AdmitterThread, CommitterInput, DailyQuota, FileGrowth, MembershipCheck,
-    Pool, Queue, Removals, Replication, Verifiers,
+    self, AdmitterInput, AdmitterStage, CommitterInput, DailyQuota, FileGrowth, MembershipCheck,
+    Pool, Queue, Removals, ReorderBuffer, Replication, VerifierOutput, Verifiers,
 };
 use crate::limits::{
     ADMITTER_INBOX_BATCHES, CATCH_UP_BUFFER_BYTES_MAX, COMMITTER_INBOX_BATCHES, DIRECT_WRITES_MAX,
     EPHEMERAL_DEDUP_IDS_MAX, FANOUT_INBOX_MESSAGES, FANOUT_STEPS_PER_EVENT_MAX, INGEST_BYTES_MAX,
     PLUGIN_INBOX_BATCHES, STOP_SHARED_STATE_TIMEOUT, VERIFIER_KEYS_MAX,
 };
-use crate::live;
+use crate::live::driver::{self as fanout_driver, AdmitterOutput, FanoutStage};
 use crate::live::fanout::{Coalescer, Fanout, FanoutInput, FanoutLimits, Replay};
 use crate::live::sender_threads::SendQueue;
 use crate::query::{self, Job};
 use crate::system::clock::DeletionClock;
 use crate::system::default_pool_size;
+use crate::system::stage::{Shortcut, Stage};
 use crate::upkeep::members::ContactLists;
 use crate::upkeep::non_member_events::NonMemberEvents;
 use crate::upkeep::removal::{RemovalThread, Remover};
@@ -131,21 +132,21 @@ pub(super) fn start(
 
     let mut stages = Stages { supervisor: &mut supervisor, config, role, pool_size, app: &app };
     let senders = stages.spawn_senders()?;
-    stages.spawn_fanout(fanout_inbox, inherited.newest.clone(), senders)?;
+    let to_fanout = stages.spawn_fanout(fanout_inbox, inherited.newest.clone(), senders)?;
     stages.spawn_query_workers()?;
     let (notify_grown, grown) = bounded(1);
     let (to_committer, returned_committer) = stages.spawn_committer(committer, notify_grown)?;
     let ephemeral_feed = inherited.ephemeral_feed.clone();
-    let (to_admitter, returned_admitter) = stages.spawn_admitter(
+    let (direct, returned_admitter) = stages.spawn_admitter(
         admitter,
         membership_check,
         daily_quota.clone(),
         &verifiers,
         ephemeral_feed,
-        to_committer,
+        (to_fanout, to_committer),
     )?;
-    let checked =
-        stages.spawn_plugin(to_admitter.clone(), Arc::clone(&inherited.policy_refusals))?;
+    let to_admitter = direct.inbox.clone();
+    let checked = stages.spawn_plugin(direct, Arc::clone(&inherited.policy_refusals))?;
     stages.spawn_verifiers(&verifiers, &checked)?;
     stages.spawn_members(contacts)?;
     let start_retention = stages.spawn_retention(
@@ -298,7 +299,7 @@ impl Stages<'_> {
         inbox: mpsc::Receiver<FanoutInput>,
         newest: watch::Sender<Seq>,
         senders: Option<Arc<SendQueue>>,
-    ) -> io::Result<()> {
+    ) -> io::Result<AdmitterOutput> {
         let Self { config, app, .. } = *self;
         let bounds = FanoutLimits {
             recent_bytes_max: if self.role.is_relay() { CATCH_UP_BUFFER_BYTES_MAX } else { 0 },
@@ -311,18 +312,18 @@ impl Stages<'_> {
         fanout.search_kinds = Arc::clone(&app.search_kinds);
         fanout.coalescer = Coalescer::new(Duration::from_millis(config.live.coalesce_ms_max));
         fanout.coalescer.senders = senders;
-        newest.send_replace(app.newest_at_start);
         let scheduler = Arc::clone(&app.scheduler);
         let metrics = Arc::clone(&app.metrics);
-        let waiting = Arc::clone(&app.deferred_changes);
-        self.supervisor.start(FANOUT_THREAD, move || {
-            let start_replay = |replay: Replay| {
-                metrics.jobs.replay.increment(1);
-                let conn = Arc::clone(&replay.subscription.conn);
-                scheduler.push(&conn, Job::Replay(replay));
-            };
-            live::run(fanout, inbox, &waiting, &newest, start_replay, &metrics)
-        })
+        let start_replay = move |replay: Replay| {
+            metrics.jobs.replay.increment(1);
+            let conn = Arc::clone(&replay.subscription.conn);
+            scheduler.push(&conn, Job::Replay(replay));
+        };
+        let (waiting, metrics) = (Arc::clone(&app.deferred_changes), Arc::clone(&app.metrics));
+        let stage = Stage::new(FanoutStage::new(fanout, waiting, newest, start_replay, metrics));
+        let output = AdmitterOutput::new(app.fanout.clone(), &stage);
+        self.supervisor.start(FANOUT_THREAD, move || fanout_driver::run(stage, inbox))?;
+        Ok(output)
     }
 
     /// The query workers run queries, counts, replays and reconciliations, one slice at a time.
@@ -374,17 +375,18 @@ impl Stages<'_> {
         daily_quota: Option<Arc<DailyQuota>>,
         verifiers: &Arc<Verifiers>,
         ephemeral_feed: broadcast::Sender<Event>,
-        to_committer: Sender<CommitterInput>,
-    ) -> io::Result<(Sender<AdmitterInput>, Receiver<Admitter>)> {
+        (to_fanout, to_committer): (AdmitterOutput, Sender<CommitterInput>),
+    ) -> io::Result<(VerifierOutput, Receiver<Admitter>)> {
         let Self { config, app, .. } = *self;
-        let admitter = AdmitterThread {
+        let stage = Stage::new(AdmitterStage {
             admitter,
+            reorder: ReorderBuffer::default(),
             policy: Arc::clone(&app.policy),
             membership_check,
             daily_quota,
             recent: Arc::clone(&app.registry.tracking.recent),
             verifiers: Arc::clone(verifiers),
-            fanout: app.fanout.clone(),
+            fanout: to_fanout,
             ephemerals: app.ephemerals.clone(),
             seen_ephemerals: RecentIds::new(EPHEMERAL_DEDUP_IDS_MAX),
             ephemeral_cache: app.ephemeral_cache.clone(),
@@ -400,25 +402,26 @@ impl Stages<'_> {
             removals: Removals::default(),
             file_growth: FileGrowth::new(app.store.clone()),
             deletions_at_rollback: 0,
-        };
+        });
         let (to_admitter, inbox) = bounded(ADMITTER_INBOX_BATCHES);
         let (return_admitter, returned) = bounded(1);
-        self.supervisor
-            .start("admitter", move || _ = return_admitter.send(admitter.run(&inbox)))?;
-        Ok((to_admitter, returned))
+        let output = VerifierOutput { inbox: to_admitter, admitter: stage.shortcut() };
+        let run = move || _ = return_admitter.send(ingest::run_admitter(stage, &inbox));
+        self.supervisor.start("admitter", run)?;
+        Ok((output, returned))
     }
 
     /// The plugin thread consults the write policy plugin, if there is one. Returns the inbox for
     /// verified events.
     fn spawn_plugin(
         &mut self,
-        admitter: Sender<AdmitterInput>,
+        direct: VerifierOutput,
         refusals: Arc<PolicyRefusals>,
-    ) -> io::Result<Sender<AdmitterInput>> {
+    ) -> io::Result<VerifierOutput> {
         let rules = &self.config.policy;
-        let Some(command) = &rules.plugin else { return Ok(admitter) };
+        let Some(command) = &rules.plugin else { return Ok(direct) };
         let context = PluginContext {
-            admitter,
+            admitter: direct.inbox,
             policy: Arc::clone(&self.app.policy),
             store: self.app.store.clone(),
             recall: Arc::clone(&self.app.ingest.recall),
@@ -429,14 +432,14 @@ impl Stages<'_> {
         let plugin = PluginThread::new(command, rules.clone(), context);
         let (to_plugin, inbox) = bounded(PLUGIN_INBOX_BATCHES);
         self.supervisor.start("plugin", move || plugin.run(&inbox))?;
-        Ok(to_plugin)
+        Ok(VerifierOutput { inbox: to_plugin, admitter: Shortcut::default() })
     }
 
     /// The verifiers take events from the ingest queue, drop duplicates and verify signatures.
     fn spawn_verifiers(
         &mut self,
         verifiers: &Arc<Verifiers>,
-        checked: &Sender<AdmitterInput>,
+        checked: &VerifierOutput,
     ) -> io::Result<()> {
         let preloader = Arc::clone(&verifiers.preloader);
         self.supervisor.on_stop(move || preloader.close());

@@ -1,10 +1,11 @@
-//! The admitter thread assigns each accepted event its `Seq`, and passes it to the fan-out and the
+//! The admitter assigns each accepted event its `Seq`, and passes it to the fan-out and the
 //! committer.
 //!
 //! It first restores the queue's order, applies any policy changes since the event was checked, and
-//! charges the quotas. All removals go through this thread too.
+//! charges the quotas. All removals go through this stage too.
 
 pub(super) mod batch;
+pub(crate) mod driver;
 pub(crate) mod file_growth;
 
 use std::collections::BTreeMap;
@@ -12,8 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, never, select};
-use parking_lot::MutexGuard;
+use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, never};
 use tokio::sync::broadcast;
 use zeolite_mirror::RecentIds;
 use zeolite_policy::{Moderation, Policy, has_own_key};
@@ -37,8 +37,9 @@ use crate::ingest::origin::{Origin, Response, Source};
 use crate::ingest::replaced_version::Replacement;
 use crate::ingest::throttle::daily_quota::DailyQuota;
 use crate::limits::{ADMIT_BATCH_EVENTS_MAX, EPHEMERAL_DEDUP_TTL};
+use crate::live::driver::AdmitterOutput;
 use crate::live::ephemeral_cache::{EphemeralCache, Membership};
-use crate::live::fanout::{FanoutInput, FanoutSender};
+use crate::live::fanout::FanoutInput;
 use crate::live::recent_events::EphemeralCount;
 use crate::metrics::activity::EventArrival;
 use crate::system::clock;
@@ -66,6 +67,8 @@ pub(crate) enum AdmitterInput {
     /// Starts logging the versions that are deleted by id, for the other nodes.
     LogTombstones(Arc<TombstoneLog>),
     Expire(Timestamp),
+    /// From a verifier that has run the admitter, and left removals to do.
+    ContinueRemovals,
 }
 
 impl AdmitterInput {
@@ -81,15 +84,16 @@ impl AdmitterInput {
     }
 }
 
-pub(crate) struct AdmitterThread {
+pub(crate) struct AdmitterStage {
     pub(crate) admitter: Admitter,
+    pub(crate) reorder: ReorderBuffer,
     pub(crate) policy: Arc<PolicyState>,
     /// Enforces the non-member quota, on a relay with members.
     pub(crate) membership_check: Option<MembershipCheck>,
     pub(crate) daily_quota: Option<Arc<DailyQuota>>,
     pub(crate) recent: Arc<RecentClients>,
     pub(crate) verifiers: Arc<Verifiers>,
-    pub(crate) fanout: FanoutSender,
+    pub(crate) fanout: AdmitterOutput,
     pub(crate) ephemerals: EphemeralCount,
     /// The ids of ephemeral events from the last minute or two, for deduplication.
     pub(crate) seen_ephemerals: RecentIds,
@@ -121,38 +125,7 @@ pub(crate) struct Removals {
     written: Option<Receiver<()>>,
 }
 
-impl AdmitterThread {
-    /// Runs until every sender is gone.
-    pub(crate) fn run(mut self, inbox: &Receiver<AdmitterInput>) -> Admitter {
-        let mut reorder = ReorderBuffer::default();
-        let queue = Arc::clone(&self.verifiers.queue);
-        loop {
-            let admission = queue.admission.lock();
-            let batch = self.collect_batch(&mut reorder, inbox);
-            let is_idle = batch.entries.is_empty();
-            if !is_idle {
-                self.admit(batch);
-            }
-            MutexGuard::unlock_fair(admission);
-            if self.is_removal_due() {
-                self.continue_removals();
-            } else if is_idle {
-                let written = self.removals.written.as_ref().filter(|_| self.has_removals());
-                select! {
-                    recv(inbox) -> message => match message {
-                        Ok(message) => self.handle_message(message, &mut reorder),
-                        Err(_) => break,
-                    },
-                    recv(written.unwrap_or(&never())) -> _ => self.continue_removals(),
-                }
-            }
-        }
-        if let Some(quota) = &self.daily_quota {
-            quota.save();
-        }
-        self.admitter
-    }
-
+impl AdmitterStage {
     fn has_removals(&self) -> bool {
         self.removals.backlog.has_work(&self.admitter)
     }
@@ -162,9 +135,10 @@ impl AdmitterThread {
         self.has_removals() && self.removals.written.as_ref().is_none_or(is_written)
     }
 
-    fn handle_message(&mut self, message: AdmitterInput, reorder: &mut ReorderBuffer) {
+    fn handle_message(&mut self, message: AdmitterInput) {
         match message {
-            AdmitterInput::Checked(verified) => reorder.insert(verified),
+            AdmitterInput::Checked(verified) => self.reorder.insert(verified),
+            AdmitterInput::ContinueRemovals => {}
             AdmitterInput::Expire(now) => {
                 self.seen_ephemerals.forget_after(EPHEMERAL_DEDUP_TTL, self.start.elapsed());
                 if let Some(kept) = &self.ephemeral_cache {
@@ -189,22 +163,18 @@ impl AdmitterThread {
     }
 
     /// Merges verified batches in queue order, until there are [`ADMIT_BATCH_EVENTS_MAX`] events.
-    fn collect_batch(
-        &mut self,
-        reorder: &mut ReorderBuffer,
-        inbox: &Receiver<AdmitterInput>,
-    ) -> AdmitBatch {
+    fn collect_batch(&mut self, mut receive: impl FnMut() -> Option<AdmitterInput>) -> AdmitBatch {
         let mut batch = AdmitBatch { began: clock::steady(), ..AdmitBatch::default() };
         let policy = Arc::clone(&self.policy.current());
         while batch.entries.len() < ADMIT_BATCH_EVENTS_MAX {
-            if let Some(verified) = reorder.next() {
+            if let Some(verified) = self.reorder.next() {
                 batch.entries.reserve(verified.events.len());
                 for (origin, checked) in verified.events {
                     let state = self.classify(&mut batch, &origin, checked, &policy);
                     batch.entries.push(Entry { origin, state });
                 }
-            } else if let Ok(message) = inbox.try_recv() {
-                self.handle_message(message, reorder);
+            } else if let Some(message) = receive() {
+                self.handle_message(message);
             } else {
                 break;
             }
@@ -337,7 +307,7 @@ impl AdmitterThread {
         let number = self.ephemerals.increment();
         let _nobody_follows = self.ephemeral_feed.send(event.clone());
         let message = FanoutInput::Ephemeral { number, event, is_from_node, receipts };
-        let _stopping = self.fanout.blocking_send(message);
+        self.fanout.send(message);
     }
 
     /// Passes the offered events to the store, records its decisions, and delivers the new events.
@@ -391,7 +361,7 @@ impl AdmitterThread {
         }
         if !admitted.stored.is_empty() {
             let stored = Arc::clone(&admitted.stored);
-            let _stopping = self.fanout.blocking_send(FanoutInput::Admitted(stored, receipts));
+            self.fanout.send(FanoutInput::Admitted(stored, receipts));
         }
     }
 
@@ -400,7 +370,7 @@ impl AdmitterThread {
         if let Some(durable) = self.admitter.take_rollback() {
             self.deletions_at_rollback =
                 self.verifiers.deletions.fetch_add(1, Ordering::AcqRel) + 1;
-            let _stopping = self.fanout.blocking_send(FanoutInput::RolledBack(durable));
+            self.fanout.send(FanoutInput::RolledBack(durable));
         }
     }
 
@@ -497,6 +467,10 @@ pub(crate) struct ReorderBuffer {
 impl ReorderBuffer {
     pub(crate) fn insert(&mut self, verified: CheckedBatch) {
         self.waiting.insert(verified.number, verified);
+    }
+
+    fn is_next_and_only(&self, verified: &CheckedBatch) -> bool {
+        verified.number == self.next && self.waiting.is_empty()
     }
 
     pub(crate) fn next(&mut self) -> Option<CheckedBatch> {

@@ -187,7 +187,7 @@ impl PluginThread {
                     && let VerifyOutcome::Valid(event) = &checked
                 {
                     self.context.recall.carry_over(conn.id, event.view());
-                    conn.send_buffer.on_ingest_finished(*cost_bytes, &[]);
+                    conn.send_buffer.on_ingest_finished(*cost_bytes);
                 } else if recalled.is_some() {
                     events.push((origin, VerifyOutcome::Rejected(RECALLED)));
                 } else {

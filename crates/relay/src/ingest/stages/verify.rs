@@ -10,11 +10,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use bip340_batch::Verifier;
-use crossbeam_channel::Sender;
 use zeolite_proto::{Event, EventRef, Outcome, SignedId, Verified};
 use zeolite_store::Store;
 
-use super::admit::AdmitterInput;
+use super::admit::driver::VerifierOutput;
 use super::preload::Preloader;
 use super::queue::{Queue, ReceivedEvent, Submission, VerifyBatch};
 use crate::ingest::origin::Origin;
@@ -46,11 +45,10 @@ pub(crate) struct Verifiers {
 }
 
 impl Verifiers {
-    /// Runs one verifier until the queue is closed and empty. `next` is the inbox of the plugin
-    /// thread if there is one, or else of the admitter.
-    pub(crate) fn run(&self, next: &Sender<AdmitterInput>) {
+    /// Runs one verifier until the queue is closed and empty.
+    pub(crate) fn run(&self, next: &VerifierOutput) {
         while let Some(batch) = self.queue.take() {
-            if next.send(AdmitterInput::Checked(self.check(batch))).is_err() {
+            if !next.send(self.check(batch), || self.queue.is_empty()) {
                 return;
             }
             self.queue.verified();
