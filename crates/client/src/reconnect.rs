@@ -38,7 +38,7 @@ const DELAY_MAX: Duration = Duration::from_secs(5);
 pub enum RelayRole {
     /// A live mirror's only upstream, or its destination. It is retried forever.
     Followed,
-    /// The same for a mirror that runs once.
+    /// The only upstream, or the destination, of a mirror that runs once.
     Sole,
     /// One of a collector's relays. The collector schedules later attempts itself.
     Collected {
