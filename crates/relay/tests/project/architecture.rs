@@ -107,11 +107,11 @@ const RELAY_MODULES: [&str; 19] = [
 const THREAD_SPAWNING_FILES: [&str; 3] =
     ["server/supervisor.rs", "service/handover.rs", "ingest/stages/plugin/per_mirror.rs"];
 
-fn crates_dir() -> PathBuf {
+pub(crate) fn crates_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-fn read(path: &Path) -> String {
+pub(crate) fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -123,7 +123,7 @@ fn dependencies(name: &str) -> Vec<String> {
 }
 
 /// Lists the Rust and Markdown files under `dir`, recursively.
-fn source_files(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn source_files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).expect("a source directory");
     let paths = entries.map(|entry| entry.expect("a readable entry").path());
     paths
