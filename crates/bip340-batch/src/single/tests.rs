@@ -18,7 +18,7 @@ fn wnaf_digits_are_odd_sparse_and_sum_to_the_scalar() {
             let mut total = Scalar::ZERO;
             for digit in digits.iter().rev() {
                 let value = Scalar::from(u32::from(digit.unsigned_abs()));
-                total = total.double() + if (*digit < 0) == negative { value } else { -value };
+                total = total + total + if (*digit < 0) == negative { value } else { -value };
             }
             assert_eq!(total, Scalar::from(magnitude));
             assert!(
@@ -35,7 +35,7 @@ fn generator_table_holds_the_odd_multiples() {
     let mut expected = ProjectivePoint::GENERATOR;
     for multiple in *GENERATOR_TABLE {
         assert_eq!(to_k256(&multiple.into()), expected);
-        expected += ProjectivePoint::GENERATOR.double();
+        expected += ProjectivePoint::GENERATOR + ProjectivePoint::GENERATOR;
     }
 }
 
