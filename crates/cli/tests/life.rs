@@ -3,9 +3,10 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 22] = [
+const REGRESSION_SEEDS: [u64; 23] = [
     39_555_266,
     567_281_215,
+    798_705_068,
     1_181_447_536,
     1_373_832_536,
     1_776_947_667,

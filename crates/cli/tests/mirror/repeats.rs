@@ -42,6 +42,9 @@ fn let_a_week_pass(mirror: &Mirror) {
         if let Some(state) = saved.pointer_mut("/record/state") {
             state["ids_since"] = (now() - 8 * DAY_S).into();
             state["audited_at"] = (now() - 8 * DAY_S).into();
+            if let Some(at) = state["superseded_until"].as_u64() {
+                state["superseded_until"] = (at - 8 * DAY_S).into();
+            }
             fs::write(&path, saved.to_string()).expect("it is ours");
         }
     }
@@ -153,6 +156,34 @@ fn events_that_other_rules_reject_are_not_downloaded_a_week_later() {
         let_a_week_pass(&mirror);
         assert_eq!(sync(&mirror, &upstream.url, config, ""), 0, "{config}");
     }
+}
+
+#[test]
+fn superseded_version_is_downloaded_again_only_once_the_newer_one_has_expired() {
+    let mut factory = Factory::new(103);
+    let mut status = |author, age_s, expires_in_s: u64| {
+        let expiration = (now() + expires_in_s).to_string();
+        let draft = factory.draft(author).kind(30_315).at(now() - age_s);
+        draft.tag(&["expiration", &expiration]).build()
+    };
+    let older = [status(0, 200, 99 * DAY_S), status(1, 200, 99 * DAY_S)];
+    let (upstream, mirror) = (upstream_with(&[&older[..1]]), Mirror::new());
+    let lasting = status(0, 100, 99 * DAY_S);
+    mirror.0.write_lines("lasting", std::slice::from_ref(&lasting));
+    mirror.relay("import lasting --db db");
+    assert_eq!(sync(&mirror, &upstream.url, "", ""), 1);
+    let_a_week_pass(&mirror);
+    assert_eq!(sync(&mirror, &upstream.url, "", ""), 0);
+
+    upstream.add_events(&older[1..]);
+    mirror.0.write_lines("brief", &[status(1, 100, 3)]);
+    mirror.try_relay("import brief --db db");
+    let expected = ids_of(&[lasting, older[1].clone()]);
+    eventually("the older version has arrived", || {
+        sync(&mirror, &upstream.url, "", "");
+        let_a_week_pass(&mirror);
+        mirror.ids() == expected
+    });
 }
 
 #[test]

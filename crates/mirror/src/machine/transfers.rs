@@ -222,7 +222,7 @@ impl Transfers {
     pub(super) fn fetch(&mut self, need: &[EventId], peer: &mut Peer) -> QueueResult {
         let mut found = QueueResult::default();
         let (waiting, _) = peer.queue_lengths();
-        for id in need.iter().filter(|_| self.direction.is_down()) {
+        for id in need {
             if !self.is_needed(id) {
                 continue;
             }

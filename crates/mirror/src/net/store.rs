@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use zeolite_client::RelayAddress;
-use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, Timestamp, Viewer};
+use zeolite_proto::{Address, Event, EventId, Filter, Kind, Outcome, Timestamp, Viewer};
 use zeolite_reconcile::{FrameLimit, Initiator};
 use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
 
@@ -127,6 +127,8 @@ pub(super) struct StoreWorker<S> {
     filter: Filter,
     results: mpsc::UnboundedSender<Input>,
     submissions: mpsc::UnboundedSender<Vec<Event>>,
+    /// The earliest expiration of a stored version that has superseded a submitted event.
+    superseded_until: Arc<Mutex<Option<Timestamp>>>,
     /// The sender for new local events, handed to the store on `Effect::FollowLocal`.
     followed: Option<mpsc::Sender<Vec<Event>>>,
     /// The current NIP-77 reconciliation, once its set has been built.
@@ -151,12 +153,15 @@ impl<S: LocalStore> StoreWorker<S> {
         followed: mpsc::Sender<Vec<Event>>,
     ) -> Self {
         let (submissions, submitted) = mpsc::unbounded_channel();
-        tokio::spawn(submit_in_order(Arc::clone(&store), submitted, results.clone()));
+        let superseded_until = Arc::default();
+        let earliest = Arc::clone(&superseded_until);
+        tokio::spawn(submit_in_order(Arc::clone(&store), submitted, results.clone(), earliest));
         Self {
             store,
             filter,
             results,
             submissions,
+            superseded_until,
             followed: Some(followed),
             comparison: Arc::default(),
             pool: None,
@@ -171,6 +176,10 @@ impl<S: LocalStore> StoreWorker<S> {
 
     pub(super) fn records(&self) -> Option<Records> {
         self.store.records()
+    }
+
+    pub(super) fn take_superseded_until(&self) -> Option<Timestamp> {
+        self.superseded_until.lock().take()
     }
 
     pub(super) fn execute(&mut self, effect: Effect) {
@@ -308,16 +317,37 @@ async fn submit_in_order<S: LocalStore>(
     store: Arc<S>,
     mut submitted: mpsc::UnboundedReceiver<Vec<Event>>,
     results: mpsc::UnboundedSender<Input>,
+    superseded_until: Arc<Mutex<Option<Timestamp>>>,
 ) {
     while let Some(events) = submitted.recv().await {
         let ids: Vec<_> = events.iter().map(|event| event.view().id()).collect();
+        let addressed = |(at, event): (usize, &Event)| Some((at, event.view().address()?));
+        let mut addresses: Vec<_> = events.iter().enumerate().filter_map(addressed).collect();
         let outcomes = store.submit(events).await;
-        let results = results.clone();
+        let (store, results) = (Arc::clone(&store), results.clone());
+        let superseded_until = Arc::clone(&superseded_until);
         tokio::spawn(async move {
             let outcomes = outcomes.await;
+            addresses.retain(|(at, _)| outcomes.get(*at) == Some(&Outcome::Superseded));
+            if !addresses.is_empty()
+                && let Some(expiration) = earliest_expiration(&*store, &addresses)
+            {
+                let mut earliest = superseded_until.lock();
+                *earliest = Some(earliest.map_or(expiration, |it| it.min(expiration)));
+            }
             _ = results.send(Input::Ingested(ids.into_iter().zip(outcomes).collect()));
         });
     }
+}
+
+/// When the first of these addresses' stored versions expires. The store has just read them.
+fn earliest_expiration(
+    store: &impl LocalStore,
+    addresses: &[(usize, Address)],
+) -> Option<Timestamp> {
+    let records = store.records()?;
+    let snapshot = records.store().snapshot().ok()?;
+    addresses.iter().filter_map(|(_, it)| snapshot.current_version(it).ok()??.expiration()).min()
 }
 
 #[cfg(test)]

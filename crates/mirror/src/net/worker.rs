@@ -258,6 +258,9 @@ impl<S: LocalStore> WorkerSetup<S> {
                         let Ok(answer) = result_receiver.try_recv() else { break };
                         worker.handle(Side::From, answer);
                     }
+                    if let Some(at) = worker.store.as_ref().and_then(StoreWorker::take_superseded_until) {
+                        worker.machine.on_superseded_until(at);
+                    }
                 }
                 () = sleep_until_deadline(worker.machine.deadline().map(|at| worker.start + at)) => {
                     worker.handle(Side::From, Input::DeadlineReached);

@@ -123,6 +123,31 @@ fn store_with_less_history_downloads_little_until_its_limit_is_lifted() {
     });
 }
 
+/// An import bypasses the watermark, and eviction may spare old events.
+#[test]
+fn two_way_mirror_uploads_events_that_its_store_holds_but_would_not_accept() {
+    let events = archive();
+    for_seeds(12, |rng| {
+        let behaviour = UPSTREAMS.choose(rng).unwrap().behaviour();
+        let mut simulator = Simulator::new(random_settings(Direction::Both, rng), behaviour, rng);
+        let (theirs, ours): (Vec<_>, Vec<_>) =
+            events.iter().partition(|_| simulator.rng.random_ratio(9, 10));
+        theirs.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        for imported in ours.chunks(ours.len().div_ceil(2)) {
+            let store = &mut simulator.local.store;
+            store.watermark = None;
+            imported.iter().for_each(|event| _ = store.publish(event));
+            (store.now, store.watermark) = (START_TIME, Some(Timestamp(START_TIME - 9 * DAY_S)));
+            simulator.machine.set_horizon(store.horizon());
+            simulator.run(simulator.now() + HOUR);
+            let upstream = &simulator.upstream;
+            assert!(imported.iter().all(|event| upstream.store.get(&event.id()).is_some()));
+            assert!(upstream.served <= DOWNLOADS_MAX, "{}", upstream.served);
+            simulator.restart(simulator.machine.settings().clone(), HOUR * 24 * PAUSE_DAYS);
+        }
+    });
+}
+
 #[test]
 fn relay_with_less_history_is_sent_little_until_its_limit_is_lifted() {
     let events = archive();

@@ -249,8 +249,7 @@ fn missing(simulator: &Simulator<'_>, settings: &Settings) -> (usize, usize) {
     let mut there = upstream.store.query(&settings.filter);
     there.retain(|event| !local.is_too_old(event));
     let down = there.iter().filter(is_served).filter(|event| local.get(&event.id()).is_none());
-    let mut here = local.query(&settings.filter);
-    here.retain(|event| !local.is_too_old(event));
+    let here = local.query(&settings.filter);
     let up = here.iter().filter(is_taken).filter(|event| upstream.store.get(&event.id()).is_none());
     (
         if settings.dir.is_down() { down.count() } else { 0 },
@@ -280,6 +279,7 @@ fn no_run_into_a_store_with_retention_claims_success_while_events_are_missing() 
     assert_runs_report_missing_events(150, add_random_retention);
 }
 
+#[allow(clippy::print_stdout, reason = "the report of a long run")]
 fn assert_runs_report_missing_events(seeds: u64, prepare: fn(&mut Store, &[Event], &mut TestRng)) {
     let [runs, successes, excused] = [(); 3].map(|()| Cell::new(0));
     for_seeds_including(&REGRESSION_SEEDS, seeds, |rng| {
@@ -299,11 +299,11 @@ fn assert_runs_report_missing_events(seeds: u64, prepare: fn(&mut Store, &[Event
             events.into_iter().partition(|_| rng.random_ratio(own, 20));
         let shared = rng.random_range(0..=theirs.len()) * usize::from(rng.random_ratio(1, 3));
         let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
-        prepare(&mut simulator.local.store, &theirs, simulator.rng);
-        simulator.machine.set_horizon(simulator.local.store.horizon());
         ours.iter()
             .chain(&theirs[..shared])
             .for_each(|event| _ = simulator.local.store.publish(event));
+        prepare(&mut simulator.local.store, &theirs, simulator.rng);
+        simulator.machine.set_horizon(simulator.local.store.horizon());
         if simulator.rng.random_ratio(1, 4) {
             let life = Duration::from_millis(simulator.rng.random_range(0..1500));
             simulator.run(life);

@@ -151,6 +151,11 @@ impl Store {
         ids.iter().map(|id| self.events[&EventId::from_hex(id).expect("an id")].clone()).collect()
     }
 
+    pub(crate) fn expiration_of_stored_version(&self, event: &Event) -> Option<Timestamp> {
+        let stored = self.query(&Filter::new().authors([event.pubkey()]).kinds([event.kind().0]));
+        stored.iter().find(|it| it.view().address() == event.view().address())?.view().expiration()
+    }
+
     pub(crate) fn get(&self, id: &EventId) -> Option<Event> {
         let event = self.events.get(id)?;
         (self.is_plain || self.oracle.get(&id.to_string()).is_some()).then(|| event.clone())

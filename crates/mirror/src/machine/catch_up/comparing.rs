@@ -149,11 +149,11 @@ impl Comparing {
     /// Cuts a window without a digest at the store's horizon. The others are cut after change detection.
     fn cut_and_compare(&mut self, task: CompareTask, ctx: &mut Context<'_>) {
         let is_due = !task.keeps_digest && task.changed.is_none();
-        let Some(Cut { recent, kept }) = is_due.then(|| self.cut(&task.window)).flatten() else {
+        let Some(cut) = is_due.then(|| self.cut(&task.window)).flatten() else {
             return self.compare(task, ctx);
         };
-        self.queue.push_kept(kept, &Spans::from(vec![task.window.span]));
-        if let Some(window) = recent {
+        let whole = Spans::from(vec![task.window.span]);
+        if let Some(window) = self.queue.push_older(cut, &whole, ctx.transfers.direction) {
             self.compare(CompareTask { window, ..task }, ctx);
         }
     }
@@ -339,9 +339,9 @@ impl Comparing {
         let mut compared = Some(task.window.span);
         let has_changed_events = !changed.is_empty() && digest_update.upstream.computed.is_some();
         if let Some(cutoffs) = self.cutoffs.as_ref().filter(|_| has_changed_events)
-            && let Some(Cut { recent, kept }) = cutoffs.cut(&task.window)
+            && let Some(cut) = cutoffs.cut(&task.window)
         {
-            self.queue.push_kept(kept, &changed);
+            let recent = self.queue.push_older(cut, &changed, ctx.transfers.direction);
             compared = recent.map(|recent| recent.span);
             changed = compared.map(|span| changed.within(span)).unwrap_or_default();
         }
@@ -467,7 +467,7 @@ impl Comparing {
             // These are uploaded to the `--into` relay, so take the newest first.
             need.reverse();
         }
-        let down = ctx.transfers.fetch(&need, ctx.peer);
+        let down = ctx.transfers.fetch(if direction.is_down() { &need } else { &[] }, ctx.peer);
         comparison.differs |= down.differs;
         comparison.is_truncated |= down.is_truncated;
         comparison.ignored_ids += match direction {

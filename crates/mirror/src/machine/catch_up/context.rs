@@ -34,9 +34,15 @@ impl Context<'_> {
         self.peer.is_idle() && !self.transfers.inbox.is_awaited()
     }
 
-    /// The sync direction for a window. Deletion windows are download-only.
+    /// The sync direction for a window. Deletion windows and kept windows are download-only.
     pub(super) fn direction(&self, window: &Window) -> Direction {
-        if window.is_deletions() { Direction::Down } else { self.transfers.direction }
+        if window.chunk.is_upload_only {
+            Direction::Up
+        } else if window.is_deletions() || window.is_kept() {
+            Direction::Down
+        } else {
+            self.transfers.direction
+        }
     }
 
     /// Clears `mark` from all events, so that the next comparison retries them.

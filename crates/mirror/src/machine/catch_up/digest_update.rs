@@ -108,8 +108,8 @@ pub(super) fn staged_digest<'w>(
 
 /// Drops the new digest that covers a window whose differences are not all accounted for.
 pub(super) fn discard_digest(window: &Window, ctx: &mut Context<'_>) {
-    let chunk = window.chunk.parent.unwrap_or(window.chunk.key);
-    ctx.coverage.staged_digests.remove(&with_direction(chunk, ctx.direction(window)));
+    let of_parent = window.chunk.parent.map(|it| with_direction(it, ctx.transfers.direction));
+    ctx.coverage.staged_digests.remove(&of_parent.unwrap_or_else(|| digest_key(window, ctx)));
 }
 
 /// The digest's cache key. It includes the sync direction, as a digest is valid for only one.

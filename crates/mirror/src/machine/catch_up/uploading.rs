@@ -2,7 +2,7 @@
 //! looked up by id, and sent if missing. The cost therefore scales with the local set rather than
 //! with the upstream's history.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 
 use zeolite_proto::EventId;
 
@@ -23,7 +23,11 @@ pub(super) struct Uploading {
     listing: Option<(ComparisonId, Window)>,
     /// A stack of the local ids still to be looked up at the upstream, with the newest on top.
     unknown: Vec<EventId>,
-    /// The ids found to be missing there, in the same order.
+    /// The ids being looked up, newest first. The answers come in any order.
+    asked: VecDeque<EventId>,
+    /// For the answered ids in `asked`, whether the upstream lacks the event.
+    is_missing: HashMap<EventId, bool>,
+    /// The ids found to be missing there, newest first.
     absent: VecDeque<EventId>,
     /// Whether a restore has started verifying the events that the upstream accepted.
     has_read_back: bool,
@@ -43,6 +47,8 @@ impl Uploading {
             windows,
             listing: None,
             unknown: Vec::new(),
+            asked: VecDeque::new(),
+            is_missing: HashMap::new(),
             absent: VecDeque::new(),
             has_read_back: false,
             rejects_lookups: false,
@@ -53,13 +59,21 @@ impl Uploading {
 
     /// Makes as much progress as possible. Returns true once the stage is finished.
     pub(super) fn pump(&mut self, ctx: &mut Context<'_>) -> bool {
+        let is_idle = ctx.peer.lookup.is_idle();
+        while let Some(id) =
+            self.asked.pop_front_if(|id| is_idle || self.is_missing.contains_key(id))
+        {
+            if self.is_missing.remove(&id) == Some(true) {
+                self.absent.push_back(id);
+            }
+        }
         if self.rejects_lookups {
             self.absent.extend(self.unknown.drain(..).rev());
         }
         while let Some(id) = self.unknown.last()
             && ctx.peer.lookup.push(*id)
         {
-            self.unknown.pop();
+            self.asked.extend(self.unknown.pop());
         }
         while ctx.peer.has_room()
             && let Some(id) = self.absent.pop_front()
@@ -147,18 +161,19 @@ impl Uploading {
                 ctx.transfers.with_delivery(|delivery| delivery.record_served(&event.id()));
                 ctx.transfers.record_present(&event.id());
                 ctx.transfers.read_back.confirm(&event.id());
+                self.is_missing.insert(event.id(), false);
             }
             DownloadEvent::Withheld(id) => {
                 if let Some(check) = &mut self.presence {
                     check.on_lookup(id, false, ctx);
                 }
                 ctx.transfers.with_delivery(|delivery| delivery.record_absent(id));
-                self.absent.push_back(id);
+                self.is_missing.insert(id, true);
             }
             DownloadEvent::Settled { .. } => {}
             DownloadEvent::Unserved(ids, _) => {
                 self.rejects_lookups = true;
-                self.absent.extend(ids);
+                self.is_missing.extend(ids.into_iter().map(|id| (id, true)));
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Dispatches events from the peers to the machine's other components.
 
 use zeolite_client::KindRules;
+use zeolite_client::{UploadEvent, UploadOutcome};
 use zeolite_proto::Event;
 
 use crate::machine::into_relay::DestinationEvent;
@@ -52,6 +53,13 @@ impl Machine {
             | PeerEvent::Session(_)
             | PeerEvent::ProbeResult(_) => self.pass_to_catch_up(event),
             PeerEvent::Upload(update, event) => {
+                // The newer version normally arrives and replaces ours, but it may expire first.
+                if matches!(update, UploadEvent::Done { outcome: UploadOutcome::Superseded, .. })
+                    && self.settings.dir.is_down()
+                    && event.as_ref().is_some_and(|event| event.view().address().is_some())
+                {
+                    self.on_superseded_until(self.peer.wall());
+                }
                 if let Some(observation) =
                     self.transfers.record_upload(update, event.as_ref(), &mut self.peer)
                 {

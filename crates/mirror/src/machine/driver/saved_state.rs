@@ -1,7 +1,7 @@
 //! Saves, restores and invalidates the machine's sync state.
 
 use zeolite_client::ConnectionHints;
-use zeolite_proto::EventId;
+use zeolite_proto::{EventId, Timestamp};
 
 use crate::machine::Machine;
 use crate::machine::plan::horizon::Horizon;
@@ -124,6 +124,13 @@ impl Machine {
         if has_receded {
             self.on_policy_change(true);
         }
+    }
+
+    /// Reports that a side rejected an event in favour of a version that expires at this time. It
+    /// will then accept the older one, since an expired event leaves no tombstone.
+    #[doc(hidden)]
+    pub fn on_superseded_until(&mut self, expiration: Timestamp) {
+        self.state_tracker.retry_superseded_at(expiration, self.peer.wall());
     }
 
     /// Disables cached NIP-77 fingerprints, which need a local side that reports its removals.

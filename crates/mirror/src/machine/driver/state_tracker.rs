@@ -68,6 +68,10 @@ impl StateTracker {
                 expire_marks(ctx);
             }
         }
+        if self.state.superseded_until.take_if(|at| *at <= wall.0).is_some() {
+            ctx.retry(Mark::Outdated);
+            ctx.retry(Mark::Unlisted);
+        }
         let Some(audited_at) = self.state.audited_at.filter(|at| *at <= wall.0) else {
             self.state.audited_at = None;
             return Trigger::Initial;
@@ -79,6 +83,16 @@ impl StateTracker {
         self.state.audited_at = Some(wall.0);
         self.recheck_present(elapsed_s, ctx.transfers);
         Trigger::Audit(elapsed_s)
+    }
+
+    /// Schedules a retry of the superseded events for `expiration`, but not within a day.
+    pub(in crate::machine) fn retry_superseded_at(
+        &mut self,
+        expiration: Timestamp,
+        wall: Timestamp,
+    ) {
+        let at = expiration.0.max(wall.0 + DAY_S);
+        self.state.superseded_until = Some(self.state.superseded_until.map_or(at, |it| it.min(at)));
     }
 
     /// Records the end of a catch-up. Until one ends, each counts as the initial sync.

@@ -14,6 +14,9 @@
 //!
 //! Authors with a shorter retention than everyone else cannot be left out. Their old events are
 //! downloaded once, and remembered as rejected.
+//!
+//! The store may still hold events behind its horizon, for example from an import. A two-way mirror
+//! therefore compares everything behind the cut once more, only to upload.
 
 #[cfg(test)]
 mod tests;
@@ -81,6 +84,8 @@ pub(in crate::machine) struct Cut {
     pub recent: Option<Window>,
     /// The windows for the older events that the store keeps.
     pub kept: Vec<Window>,
+    /// The whole part before the cut, for uploads.
+    pub older: Window,
 }
 
 impl Cutoffs {
@@ -120,15 +125,16 @@ impl Cutoffs {
             kept.extend(self.by_kind(window, &filter, &kinds, older));
         }
         let recent = Span::new(since, window.span.until).map(|span| window.over(span));
-        Some(Cut { recent, kept })
+        let older = window.upload_only(span_between(0, since, window)?);
+        Some(Cut { recent, kept, older })
     }
 
-    /// Cuts all windows. The kept windows come last.
+    /// Cuts all windows for downloading. The kept windows come last.
     pub(in crate::machine) fn cut_all(&self, windows: &[Window]) -> Vec<Window> {
         let (mut all, mut all_kept) = (Vec::new(), Vec::new());
-        for window in windows {
+        for window in windows.iter().filter(|window| !window.chunk.is_upload_only) {
             match self.cut(window) {
-                Some(Cut { recent, kept }) => {
+                Some(Cut { recent, kept, .. }) => {
                     all.extend(recent);
                     all_kept.extend(kept);
                 }

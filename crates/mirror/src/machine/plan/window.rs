@@ -35,6 +35,8 @@ pub(in crate::machine) struct Chunk {
     pub role: Role,
     /// The chunk that this one was cut from, if it holds kept events behind the store's horizon.
     pub parent: Option<ChunkKey>,
+    /// Whether this is all of the parent behind the horizon, which is compared only for uploads.
+    pub is_upload_only: bool,
     members: OnceLock<Option<FilterPeople>>,
 }
 
@@ -57,19 +59,35 @@ impl Window {
         let span = Span::of(filter)?;
         let filter = Filter { since: None, until: None, limit: None, ..filter.clone() };
         let key = short_hash(filter.to_string());
-        let chunk = Chunk { filter, key, role, parent: None, members: OnceLock::new() };
+        let chunk = Chunk {
+            filter,
+            key,
+            role,
+            parent: None,
+            is_upload_only: false,
+            members: OnceLock::new(),
+        };
         Some(Self { chunk: Arc::new(chunk), span })
     }
 
     /// A window for those of this window's events that `filter` matches, behind the store's horizon.
     pub(super) fn kept(&self, filter: &Filter, span: Span) -> Self {
+        self.child(filter, span, false)
+    }
+
+    /// A window for uploading what the store still holds behind its horizon.
+    pub(super) fn upload_only(&self, span: Span) -> Self {
+        self.child(&self.chunk.filter, span, true)
+    }
+
+    fn child(&self, filter: &Filter, span: Span, is_upload_only: bool) -> Self {
         let Chunk { key: parent, role, .. } = *self.chunk;
-        let key = short_hash(format!("{parent} {filter}"));
         let chunk = Chunk {
             filter: filter.clone(),
-            key,
+            key: short_hash(format!("{parent} {filter}")) ^ u64::from(is_upload_only),
             role,
             parent: Some(parent),
+            is_upload_only,
             members: OnceLock::new(),
         };
         Self { chunk: Arc::new(chunk), span }

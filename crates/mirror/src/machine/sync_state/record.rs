@@ -47,6 +47,9 @@ pub(in crate::machine) struct State {
     pub audited_at: Option<u64>,
     /// The Unix time at which remembered ids and the connection hints last expired.
     pub ids_since: Option<u64>,
+    /// The Unix time at which to retry superseded events, because a newer version may have expired.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub superseded_until: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connection_hints: Option<ConnectionHints>,
     /// The id prefix at which the next audit resumes checking upstream presence.

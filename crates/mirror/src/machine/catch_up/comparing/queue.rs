@@ -2,8 +2,10 @@
 
 use std::collections::VecDeque;
 
+use crate::machine::plan::horizon::Cut;
 use crate::machine::plan::span::Spans;
 use crate::machine::plan::window::{Role, Window};
+use crate::settings::Direction;
 
 #[derive(Clone, Debug)]
 pub(super) struct CompareTask {
@@ -85,15 +87,21 @@ impl Queue {
         self.is_syncing_deletions = true;
     }
 
-    /// Queues the parts of kept windows that lie in the `changed` spans.
-    pub(super) fn push_kept(&mut self, windows: Vec<Window>, changed: &Spans) {
-        for window in windows {
+    /// Queues the windows behind a cut, as far as they lie in the `changed` spans. Returns the recent part.
+    pub(super) fn push_older(
+        &mut self,
+        cut: Cut,
+        changed: &Spans,
+        dir: Direction,
+    ) -> Option<Window> {
+        for window in cut.kept.into_iter().chain(dir.is_up().then_some(cut.older)) {
             let changed = changed.within(window.span);
             if !changed.is_empty() {
                 let task = CompareTask::new(window, false);
                 self.waiting.push_back(CompareTask { changed: Some(changed), ..task });
             }
         }
+        cut.recent
     }
 
     /// Hands all windows with this role to pagination, or every window if the role is `Main`.

@@ -86,7 +86,7 @@ fn age_rule_for_all_kinds_adds_four_requests() {
     let rule = RetentionRule { age_s_max: Some(30 * DAY_S), ..RetentionRule::default() };
     let retention = Arc::new(Retention { rules: vec![rule], ..Retention::default() });
     let cutoffs = Horizon::new(retention, None).at(NOW, ListLimits::default()).unwrap();
-    let Cut { recent, kept } =
+    let Cut { recent, kept, .. } =
         cutoffs.cut(&Window::new(&Filter::new(), Role::Main).unwrap()).unwrap();
     assert_eq!(recent.unwrap().span.since, NOW.0 - 30 * DAY_S);
     // The common replaceable kinds with the deletions, two lists of rare ones, and backdated gift wraps.
