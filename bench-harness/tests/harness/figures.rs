@@ -190,24 +190,6 @@ fn reconciliation_table_has_both_sizes() {
 }
 
 #[test]
-fn fan_out_shows_cpu_time_per_event_beside_the_floor() {
-    let mut rows = Vec::new();
-    for scenario in ["fanout-scaling", "fanout-broadcast"] {
-        for (engine, us) in [("zeolite", 200), ("strfry", 600), ("null-server", 50)] {
-            let times = json!({"mean_us": us, "p50_us": us, "p99_us": us, "p999_us": us});
-            let mut row = sync_row(scenario, "n=100", engine, 0, 1.0);
-            row["report"]["params"] = json!({"subscribers": 100, "rate_per_s": 500});
-            row["report"]["latencies"] = json!({"delivery": times, "last": times});
-            row["report"]["relay"] = json!({"cpu_us_per_event": us});
-            rows.push(row);
-        }
-    }
-    let (readme, page) = regenerate(PAGE, "fanout", &rows);
-    assert!(page.contains("| `n=100` | 200 | 600 | 3.00 | 50.0 | 0.05 |"), "{page}");
-    assert!(!readme.contains("null-server"), "{readme}");
-}
-
-#[test]
 fn scenario_that_strfry_does_not_support_is_published_with_dashes() {
     let mut row = sync_row("messenger", "inbox", "zeolite", 0, 1.0);
     row["report"]["figures"] = json!({"answers_per_s": 500, "relay_cpu_us_per_answer": 200});

@@ -6,7 +6,7 @@ use super::plan::{
     DISK_APPS_SCENARIO, DISK_SCENARIO, MIXED_WORKLOAD, SLOW_SYNC_SCENARIO,
     SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
 };
-use super::tables::{NULL_SERVER, RELAYS, Rows};
+use super::tables::{RELAYS, Rows};
 use super::{headlines, ranges};
 use crate::data::results::Results;
 use crate::data::scenario::Scenario;
@@ -40,7 +40,7 @@ pub(super) fn render(
 ) -> anyhow::Result<RenderedSection> {
     ensure!(results.info.complete, "the run did not finish");
     let mut groups = groups(&results.rows);
-    groups.retain(|group| RELAYS.contains(&group.engine) || group.engine == NULL_SERVER);
+    groups.retain(|group| RELAYS.contains(&group.engine));
     // A sync's case name is its source relay. Drop sources that the page doesn't cover.
     let is_engine = |name: &str| results.info.engines.iter().any(|engine| engine.name == name);
     groups.retain(|group| RELAYS.contains(&group.case) || !is_engine(group.case));
@@ -83,7 +83,6 @@ fn provenance(results: &Results, groups: &[Group<'_>]) -> String {
     let info = &results.info;
     let rows = || groups.iter().flat_map(|group| &group.rows);
     let relays = info.engines.iter().filter(|relay| rows().any(|row| row.engine == **relay));
-    let relays = relays.filter(|relay| relay.name != NULL_SERVER);
     let versions: Vec<&str> = relays.map(|relay| relay.version.as_str()).collect();
     let stores =
         match rows().filter_map(|row| row.report.params.get(STORE_LOCKED_PARAM)?.as_bool()).min() {

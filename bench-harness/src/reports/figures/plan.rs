@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 
-use super::tables::{NOSFRY, NULL_SERVER};
+use super::tables::NOSFRY;
 use crate::data::scenario::{self, GROWTH_SCENARIO, Kind, Scenario};
 use crate::measurements::collect::simulation::SimulateCollectArgs;
 use crate::measurements::collect::{self, CollectArgs};
@@ -43,8 +43,6 @@ const README_ROUNDS: u32 = 3;
 
 /// Overrides the scenarios' timeouts, which are too short for a million events.
 const TIMEOUT_S: u64 = 3600;
-
-const NULL_SERVER_FILE: &str = "bench-harness/more/null-server.toml";
 
 const MILLION: u64 = 1_000_000;
 
@@ -122,10 +120,6 @@ pub(super) fn measure_scenarios(
     }
     let mut setup = SyncSetup::default();
     match section {
-        "fanout" => {
-            common.engine_file.push(NULL_SERVER_FILE.into());
-            common.engine.push(NULL_SERVER.to_owned());
-        }
         // strfry takes about eight minutes to receive a million events.
         "sync" if common.rounds.is_none() => setup.single_round_sink = Some(STRFRY),
         SLOW_SYNC_SCENARIO => {

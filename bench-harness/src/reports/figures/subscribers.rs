@@ -1,6 +1,6 @@
 //! Result tables for fan-out, subscription churn and idle connections.
 
-use super::tables::{Metric, NULL_SERVER, Rows, rounded, rounded_or_dash};
+use super::tables::{Metric, Rows, rounded};
 use crate::data::results::number;
 use crate::data::text_table::TextTable;
 use crate::reports::result_groups::Group;
@@ -17,20 +17,7 @@ pub(super) fn fan_out(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
     let rows = Rows::of(run, "fanout-broadcast");
     let last = Metric::thousands("last socket, p50, ms", "latencies.last.p50_us");
     let cpu = Metric::new("relay CPU, us/delivery", "relay.cpu_us_per_event");
-    Ok(vec![latencies(run, &rows.relays)?, cost_per_event(run)?, rows.compare(&[last, cpu])?])
-}
-
-/// The floor is missing from results that were not measured by `figures`.
-fn cost_per_event(run: &[Group<'_>]) -> anyhow::Result<TextTable> {
-    let rows = Rows::of(run, "fanout-scaling");
-    let cpu = Metric::new("relay CPU, us/event", "relay.cpu_us_per_event");
-    let mut table = rows.compare(&[cpu])?;
-    table.lines[0].extend(["floor", "floor's latency, p50, ms"].map(str::to_owned));
-    for (line, case) in table.lines[1..].iter_mut().zip(&rows.cases) {
-        let floor = |metric| rounded_or_dash(rows.value(case, NULL_SERVER, metric).ok());
-        line.extend([cpu, LATENCIES[1]].map(floor));
-    }
-    Ok(table)
+    Ok(vec![latencies(run, &rows.relays)?, rows.compare(&[last, cpu])?])
 }
 
 fn latencies(run: &[Group<'_>], relays: &[&str]) -> anyhow::Result<TextTable> {
