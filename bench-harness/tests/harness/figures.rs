@@ -121,7 +121,7 @@ fn readme_sync_table_drops_extra_columns_and_states_round_counts() {
     let readme = regenerate_readme(PAGE, "sync", &rows);
     for expected in [
         "median of 3 rounds, except that strfry sinks ran once.",
-        "\n| strfry → zeolite | NIP-77 | 0 | 200 | 9.00 |\n",
+        "\n| strfry → zeolite | NIP-77 | 600 | 0 | 3.00 | 200 | 9.00 |\n",
         "| higher | 200 | 10.0 | - | 20.0 | 1 |\n",
         "- For mirroring: zeolite 9.9 at `abc`",
         "`just bench-sync 700 --source strfry --rounds 3 --engine zeolite,strfry`",

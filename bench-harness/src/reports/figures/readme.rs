@@ -45,7 +45,7 @@ fn drop_page_only_columns(table: &str) -> String {
         Some(" each event goes to ") => {
             !heading.ends_with("mean") && !heading.ends_with("p99.9") && heading != "events/s"
         }
-        _ => !["events", "seconds"].contains(&heading) && !heading.ends_with("us/event"),
+        _ => !heading.ends_with("us/event"),
     };
     let headings = table.split('|').map(str::trim);
     let lines = table.lines().map(|line| {
