@@ -28,8 +28,16 @@ pub(crate) const REJECTIONS_PER_SECOND_MAX: usize = 20;
 pub(crate) const KINDS: [u16; 14] = [1, 1, 1, 4, 6, 7, 16, 20, 42, 1059, 1111, 1984, 9735, 9802];
 
 /// Seeds that have exposed a bug in this module's tests.
-const REGRESSION_SEEDS: [u64; 7] =
-    [355, 810_318_007, 1_402_516_035, 2_764_399_555, 3_122_050_406, 3_705_599_398, 4_167_600_756];
+const REGRESSION_SEEDS: [u64; 8] = [
+    355,
+    810_318_007,
+    1_402_516_035,
+    2_026_878_272,
+    2_764_399_555,
+    3_122_050_406,
+    3_705_599_398,
+    4_167_600_756,
+];
 
 /// Minimum number of newest events that the mirror samples to verify sets and author lists.
 const MIRROR_SET_SAMPLE: usize = 24;

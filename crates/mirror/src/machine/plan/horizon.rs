@@ -136,7 +136,11 @@ impl Cutoffs {
             match self.cut(window) {
                 Some(Cut { recent, kept, .. }) => {
                     all.extend(recent);
-                    all_kept.extend(kept);
+                    // Overlap the newer windows, or a relay with exclusive bounds could skip the cut.
+                    all_kept.extend(kept.iter().map(|kept| {
+                        let until = window.span.until.min(kept.span.until + 2);
+                        kept.over(Span { until, ..kept.span })
+                    }));
                 }
                 None => all.push(window.clone()),
             }
