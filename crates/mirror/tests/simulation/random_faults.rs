@@ -28,8 +28,9 @@ pub(crate) const REJECTIONS_PER_SECOND_MAX: usize = 20;
 pub(crate) const KINDS: [u16; 14] = [1, 1, 1, 4, 6, 7, 16, 20, 42, 1059, 1111, 1984, 9735, 9802];
 
 /// Seeds that have exposed a bug in this module's tests.
-const REGRESSION_SEEDS: [u64; 8] = [
+const REGRESSION_SEEDS: [u64; 9] = [
     355,
+    110_042_543,
     810_318_007,
     1_402_516_035,
     2_026_878_272,

@@ -131,12 +131,16 @@ impl Paginating {
     }
 
     fn read_unsynced(&self, role: Role, ctx: &mut Context<'_>) {
-        for (at, window) in
-            self.windows.iter().filter(|window| window.chunk.role == role).enumerate()
-        {
+        let mut searched = HashSet::new();
+        for window in self.windows.iter().filter(|window| window.chunk.role == role) {
+            // A kept window is searched as thoroughly as the chunk that it was cut from.
+            let uncut = window.chunk.parent.unwrap_or(window.chunk.key);
+            if searched.len() < DEEP_SEARCH_CHUNKS_MAX {
+                searched.insert(uncut);
+            }
             let is_first = self.is_dry_run || !ctx.coverage.has(window.chunk.key);
             let is_thorough =
-                role == Role::Main && at < DEEP_SEARCH_CHUNKS_MAX && !is_rare(&window.chunk.filter);
+                role == Role::Main && searched.contains(&uncut) && !is_rare(&window.chunk.filter);
             let spans = if is_first { vec![window.span] } else { ctx.coverage.unread(window) };
             for span in spans {
                 let is_recent = self.effort == CheckEffort::Brief
