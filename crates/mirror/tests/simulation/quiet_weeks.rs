@@ -151,7 +151,7 @@ fn two_way_mirror_uploads_events_that_its_store_holds_but_would_not_accept() {
 #[test]
 fn relay_with_less_history_is_sent_little_until_its_limit_is_lifted() {
     let events = archive();
-    for_seeds_including(&[2_209_799_739, 3_546_654_692], 12, |rng| {
+    for_seeds_including(&[1_786_900_584, 2_209_799_739, 3_546_654_692], 12, |rng| {
         let has_age_limit = rng.random();
         let age_max_s =
             if has_age_limit { rng.random_range(1..KEPT_DAYS_MAX) * DAY_S } else { u64::MAX };
@@ -174,6 +174,11 @@ fn relay_with_less_history_is_sent_little_until_its_limit_is_lifted() {
             limit_history(&mut relay.store, &events, simulator.rng);
         }
         run_for_an_hour(&mut simulator);
+        if simulator.into.is_none() && simulator.counts().pages > 0 {
+            // An empty relay's pages do not count as read, so the next run reads them for the first time.
+            let (_, uploads) = next_run(&mut simulator);
+            assert!(uploads <= UPLOADS_MAX, "{uploads}");
+        }
         assert_quiet_weeks(&mut simulator);
 
         let relay = simulator.into.as_mut().unwrap_or(&mut simulator.upstream);
