@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use serde_json::json;
-use zeolite_testkit::{BASE, Factory, now};
+use zeolite_testkit::{BASE, Factory, eventually, now};
 
 use crate::support::{test_dir, thread_sleeps};
 
@@ -20,6 +20,7 @@ fn lone_events_wake_neither_admitter_nor_fanout() {
     subscriber.query("all", &json!({ "kinds": [1, 20_001] }));
     let mut factory = Factory::new(1);
     let sleeps = || ["admitter", "fanout"].map(|name| thread_sleeps(relay.pid(), name));
+    eventually("both threads are asleep", || !sleeps().contains(&0));
     let (start, before) = (Instant::now(), sleeps());
     for at in 0..EVENTS {
         let event = match at % 2 {
@@ -31,6 +32,6 @@ fn lone_events_wake_neither_admitter_nor_fanout() {
     }
     let sleeps_max = EVENTS / 8 + TIMER_SLEEPS_PER_S_MAX * start.elapsed().as_secs();
     for (before, after) in before.into_iter().zip(sleeps()) {
-        assert!(before > 0 && after - before <= sleeps_max, "from {before} to {after}");
+        assert!(after - before <= sleeps_max, "from {before} to {after}");
     }
 }
