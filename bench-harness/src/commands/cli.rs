@@ -68,7 +68,7 @@ pub enum Command {
     SimulateCollect(SimulateCollectArgs),
     /// Run scenarios
     Run(RunArgs),
-    /// Run every benchmark that the docs quote, and write the results page
+    /// Measure the published benchmarks, and write the results page
     Figures(FiguresArgs),
     /// Measure what collecting from other relays costs the clients of a relay
     CollectClients(CollectClientsArgs),

@@ -27,8 +27,8 @@ pub struct Row {
     pub result: String,
     pub target: String,
     pub verdict: Verdict,
-    /// How this row appears on the published results page: each line is a label followed by numeric
-    /// cells. `None` shows `measure` and `result`.
+    /// The row's values for programs that read the JSON file: each line is a label followed by
+    /// numeric cells. `None` stands for `measure` and `result`.
     #[serde(default)]
     page_lines: Option<Vec<Vec<String>>>,
 }
@@ -44,7 +44,7 @@ impl Row {
         }
     }
 
-    /// Adds a labelled value to show for this row on the published results page.
+    /// Adds a labelled value to this row in the JSON file.
     pub(crate) fn with_page_value(self, name: impl Into<String>, value: String) -> Self {
         self.with_page_values(name, [value])
     }
@@ -59,7 +59,7 @@ impl Row {
         self
     }
 
-    /// Omits this row from the published results page.
+    /// Marks this row as having no numeric values.
     pub(crate) fn hidden_from_page(self) -> Self {
         Self { page_lines: Some(Vec::new()), ..self }
     }
@@ -83,9 +83,9 @@ pub struct Table {
     /// Prose description of the test setup and the machine.
     pub about: String,
     pub rows: Vec<Row>,
-    /// A header row, then one row per reachable upstream. Not shown on the results page.
+    /// A header row, then one row per reachable upstream.
     pub upstreams: Vec<Vec<String>>,
-    /// Headings of the numeric columns on the results page. If empty, `result` is the only one.
+    /// Headings of the numeric cells in the JSON file. If empty, `result` is the only one.
     #[serde(default)]
     pub(crate) page_columns: Vec<String>,
 }
@@ -136,27 +136,6 @@ impl Table {
             };
             grid.push([row.measure.as_str(), &row.result, &row.target, verdict]);
         }
-        self.markdown_with_preamble(&grid)
-    }
-
-    /// Renders the table for the published results page, without targets or verdicts.
-    pub(crate) fn page_markdown(&self) -> String {
-        let mut heads = vec!["measure".to_owned()];
-        heads.extend_from_slice(&self.page_columns);
-        if self.page_columns.is_empty() {
-            heads.push("result".to_owned());
-        }
-        let mut grid = TextTable::new(heads, 1);
-        for row in &self.rows {
-            match &row.page_lines {
-                Some(own) => grid.lines.extend_from_slice(own),
-                None => grid.push([&row.measure, &row.result]),
-            }
-        }
-        self.markdown_with_preamble(&grid)
-    }
-
-    fn markdown_with_preamble(&self, grid: &TextTable) -> String {
         format!("    {}\n\n{}\n\n{}", self.command, self.about, grid.markdown())
     }
 }
@@ -182,14 +161,5 @@ mod tests {
         table.rows.push(Row::new("events", "9 of 10").with_requirement("all", false));
         assert!(table.check().is_err_and(|error| error.to_string().ends_with(": events")));
         assert_eq!(table.markdown().matches("MISSED").count(), 2);
-    }
-
-    #[test]
-    fn results_page_shows_values_without_targets() {
-        let time = Row::new("time", "2 s, complete").with_target("under 1 s", false);
-        let check = Row::new("check", "passed").hidden_from_page();
-        let rows = vec![time.with_page_value("seconds", "2".to_owned()), check];
-        let page = Table { rows, ..Table::default() }.page_markdown();
-        assert!(page.ends_with("| measure | result |\n|---|---:|\n| seconds | 2 |"), "{page}");
     }
 }

@@ -1,15 +1,19 @@
 //! `zeolite-bench figures`: runs the published benchmarks and regenerates the results page,
-//! `docs/benchmarks/README.md`, one section at a time.
+//! `docs/benchmarks/README.md`.
 //!
 //! ```text
-//! plan --> results folder --> tables, headlines --> page (figures.md.in) --> readme
+//! plan --> results folder --> archive --> tables, headlines --> page (figures.md.in) --> readme
 //! ```
+//!
+//! The page is a function of the template and the archive of raw results next to it.
 
+mod archive;
 mod headlines;
 mod larger_than_ram;
 mod microbenchmarks;
 mod page;
 mod plan;
+mod provenance;
 mod queries;
 mod ranges;
 mod readme;
@@ -24,8 +28,9 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use clap::Args;
+use tempfile::TempDir;
 
-use self::page::RenderedSection;
+use self::provenance::Provenance;
 use self::sections::{REPORT_ONLY_SECTIONS, SECTIONS, Section};
 use self::tables::RELAYS;
 use crate::data::results::out_dir_or_default;
@@ -36,31 +41,35 @@ use crate::testbed::process::{INTERRUPTED, Launcher};
 const DOCS: &str = "docs/benchmarks";
 const README: &str = "README.md";
 
+/// The directory in the results folder that holds populated stores until the run has succeeded.
+const STORE_CACHE: &str = "store-cache";
+
 const FIGURES_EXAMPLES: &str = "\
-Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, python3 and 50 GB of
-disk, and takes about three hours on two cores. nosfry takes part if it is installed. Each section is written as soon as
-it is measured, and the tables of README.md are copied from the page. If a measurement fails, its section stays as it
-is, and the exit code is 1.
+Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, root and 50 GB of
+disk, and takes up to two hours on two cores. nosfry takes part if it is installed. The page, its raw results and the
+tables of README.md are replaced once every section has been measured. If a section fails, the exit code is 1.
 
 Examples:
   STRFRY_BIN=/path/to/strfry NOSFRY_BIN=/path/to/nosfry zeolite-bench figures
+  zeolite-bench figures --out results/DATE                  resume an interrupted or failed run
   zeolite-bench figures --only apps,connections             renew two sections
   zeolite-bench figures --only apps --stores results/stores keep the filled stores for the next run
   zeolite-bench figures --events 20000 --docs /tmp/trial    a trial with small stores
   zeolite-bench figures --from results/DATE                 write the page from earlier results, or a trial's
-  zeolite-bench figures --from results/DATE --retry         first repeat what has failed";
+  zeolite-bench figures --from results/DATE --retry         first repeat what has failed
+  zeolite-bench figures --from docs/benchmarks/rows.tar.zst write the page again after editing its template";
 
 #[derive(Args, Debug)]
 #[command(after_help = FIGURES_EXAMPLES)]
 pub struct FiguresArgs {
-    /// Take the rows of this results folder instead of measuring
+    /// Take the rows of this results folder or archive instead of measuring
     #[arg(long, value_name = "DIR", conflicts_with_all = ["events", "out"])]
     pub from: Option<PathBuf>,
     /// Measure its failed sections again, and keep their earlier results beside the new ones
     #[arg(long, requires = "from")]
     pub retry: bool,
     /// Renew only these sections, in this order, and leave the others as they are.
-    /// `visits` and `first-copy` are not on the page, and only get a report
+    /// The sections from `visits` on are not on the page, and only get a report
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = section_names())]
     pub only: Vec<String>,
     /// An alias of `--only collecting`
@@ -73,7 +82,7 @@ pub struct FiguresArgs {
     #[arg(long, hide = true)]
     pub only_visits: bool,
     /// How often each scenario is measured [default: three times for the README, except for strfry
-    /// as the sink of a million events; otherwise once or twice]
+    /// as the sink of a million events; otherwise once]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub rounds: Option<u32>,
     /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]
@@ -82,7 +91,7 @@ pub struct FiguresArgs {
     /// Events of every corpus, for a trial
     #[arg(long, value_name = "N", value_parser = parse_events, requires = "docs")]
     pub events: Option<u64>,
-    /// Results folder to write [default: results/DATE]
+    /// Results folder to write, or to resume [default: results/DATE]
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
     /// Where generated events are kept
@@ -102,68 +111,121 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         Path::new(DOCS).is_dir() && Path::new(README).is_file(),
         "{DOCS} is not here: run this in the root of zeolite's sources"
     );
-    let folder = &out_dir_or_default(args.from.as_deref().or(args.out.as_deref()));
-    let sections = chosen_sections(args)?;
+    let from_archive = args.from.as_deref().filter(|from| from.is_file());
+    ensure!(
+        !args.retry || from_archive.is_none(),
+        "--retry needs a results folder, not an archive"
+    );
+    let unpacked = from_archive.map(archive::unpack).transpose()?;
+    let folder = &match &unpacked {
+        Some(unpacked) => unpacked.path().to_owned(),
+        None => out_dir_or_default(args.from.as_deref().or(args.out.as_deref())),
+    };
+    let sections = chosen_sections(args, folder)?;
     let is_measuring = args.from.is_none() || args.retry;
     if is_measuring && sections.iter().any(|section| section.needs_strfry()) {
         for name in [ZEOLITE, STRFRY] {
             engine::require(name).with_context(|| format!("the page needs {name}"))?;
         }
     }
-    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    // Populated stores are reused across sections.
-    let stores = tempfile::Builder::new().prefix("stores-").tempdir_in(folder)?;
+    // Fails before hours of measuring if the archive is corrupt.
+    let published = unpack_published()?;
+    let resume_hint = format!("run the same command with --out {}", folder.display());
+    if args.from.is_none() {
+        fs::create_dir_all(folder)
+            .with_context(|| format!("cannot create {}", folder.display()))?;
+        check_resumable(folder, &sections)?;
+        eprintln!("To resume after an interruption, {resume_hint}");
+    }
+
+    let store_cache = folder.join(STORE_CACHE);
     let common = CommonArgs {
         engine: RELAYS.map(str::to_owned).to_vec(),
         rounds: args.rounds,
         corpora: args.corpora.clone(),
-        stores: Some(args.stores.as_deref().unwrap_or(stores.path()).to_owned()),
+        stores: Some(args.stores.as_ref().unwrap_or(&store_cache).clone()),
         ..defaults()
     };
     let launcher = Launcher::new()?;
-    let mut page =
-        fs::read_to_string(Path::new(DOCS).join(README)).context("cannot read the page")?;
     let mut failed = Vec::new();
-    for section in sections {
+    for (index, section) in sections.iter().enumerate() {
+        if is_measuring {
+            eprintln!("Section {} of {}: {}", index + 1, sections.len(), section.name);
+        }
         let measured = match args.from {
-            None => section.measure(folder, args.events, &common),
+            None => section.measure_unless_done(folder, args.events, &common),
             Some(_) if args.retry => section.retry(folder, &common),
             Some(_) => Ok(()),
         };
         if launcher.is_interrupted() {
-            eprintln!("Interrupted: {} and the sections after it were not updated.", section.name);
+            eprintln!("Interrupted, so the page is unchanged. To resume, {resume_hint}");
             return Ok(ExitCode::from(INTERRUPTED));
         }
-        let missing = || format!("{} has no results for it", folder.display());
-        match measured.and_then(|()| section.render(folder)?.with_context(missing)) {
-            Ok(rendered) => {
-                page = section.update_page(&page, &rendered)?;
-                write(args, &page, &rendered)?;
-            }
-            Err(error) => {
-                eprintln!("The section {} was not updated: {error:#}", section.name);
-                failed.push(section.name);
-            }
+        if let Err(error) = measured.and_then(|()| section.publish(folder, published.path())) {
+            eprintln!("The section {} was not updated: {error:#}", section.name);
+            failed.push(section.name);
         }
     }
+
+    let is_full_run = args.from.is_none() && named_sections(args).is_empty();
+    ensure!(
+        !is_full_run || failed.is_empty(),
+        "the page is unchanged. To repeat {}, {resume_hint}",
+        failed.join(", ")
+    );
+    if failed.len() < sections.len() {
+        write(args, published.path())?;
+    }
     ensure!(failed.is_empty(), "to retry the failed sections: --only {}", failed.join(","));
+    if is_measuring && store_cache.exists() {
+        fs::remove_dir_all(store_cache)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the `--only` sections in order. Defaults to all, or all with results in `--from`.
-fn chosen_sections(args: &FiguresArgs) -> anyhow::Result<Vec<&'static Section>> {
+/// Returns a copy of the results behind the current page. It is empty if there are none.
+fn unpack_published() -> anyhow::Result<TempDir> {
+    let path = Path::new(DOCS).join(archive::FILE_NAME);
+    if path.exists() { archive::unpack(&path) } else { Ok(tempfile::tempdir()?) }
+}
+
+/// Fails if `folder` has finished sections from another commit, machine or relay version.
+fn check_resumable(folder: &Path, sections: &[&Section]) -> anyhow::Result<()> {
+    let current = Provenance::current(folder)?;
+    for section in sections {
+        let Ok(Some(finished)) = section.render(folder) else { continue };
+        ensure!(
+            finished.provenance.can_resume_with(&current),
+            "cannot resume {}: the commit, the machine or a relay has changed since {} was \
+             measured. Choose another folder with --out.\nThen: {}\nNow:  {}",
+            folder.display(),
+            section.name,
+            finished.provenance.text(),
+            current.text()
+        );
+    }
+    Ok(())
+}
+
+/// Returns the `--only` sections in order.
+fn named_sections(args: &FiguresArgs) -> Vec<&'static Section> {
     let mut names: Vec<&str> = args.only.iter().map(String::as_str).collect();
     names.extend(args.only_collecting.then_some("collecting"));
     names.extend(args.only_members.then_some("members"));
     names.extend(args.only_visits.then_some("visits"));
     let find =
         |name| SECTIONS.iter().chain(REPORT_ONLY_SECTIONS).find(|section| section.name == name);
-    let named: Vec<&Section> = names.into_iter().filter_map(find).collect();
+    names.into_iter().filter_map(find).collect()
+}
+
+/// Returns the `--only` sections. Defaults to all, or all with results in `--from`.
+fn chosen_sections(args: &FiguresArgs, folder: &Path) -> anyhow::Result<Vec<&'static Section>> {
+    let named = named_sections(args);
     if !named.is_empty() {
         return Ok(named);
     }
     let mut sections: Vec<&Section> = SECTIONS.iter().collect();
-    if let Some(folder) = &args.from {
+    if args.from.is_some() {
         sections.retain(|section| !matches!(section.render(folder), Ok(None)));
         ensure!(
             !sections.is_empty(),
@@ -174,16 +236,20 @@ fn chosen_sections(args: &FiguresArgs) -> anyhow::Result<Vec<&'static Section>> 
     Ok(sections)
 }
 
-fn write(args: &FiguresArgs, page: &str, section: &RenderedSection) -> anyhow::Result<()> {
+/// Writes the page, its charts, the archive of `results` and the README's tables.
+fn write(args: &FiguresArgs, results: &Path) -> anyhow::Result<()> {
+    let page = sections::render_page(results)?;
     let docs = args.docs.as_deref().unwrap_or(Path::new(DOCS));
     fs::create_dir_all(docs).with_context(|| format!("cannot create {}", docs.display()))?;
-    for (name, svg) in &section.charts {
+    for (name, svg) in &page.charts {
         fs::write(docs.join(name), svg).with_context(|| format!("cannot write {name}"))?;
     }
-    fs::write(docs.join(README), page).context("cannot write the page")?;
+    fs::write(docs.join(archive::FILE_NAME), archive::pack(results)?)
+        .context("cannot write the raw results")?;
+    fs::write(docs.join(README), &page.text).context("cannot write the page")?;
     println!("Page: {}", docs.join(README).display());
     if args.docs.is_none() {
-        fs::write(README, readme::refresh(&fs::read_to_string(README)?, page)?)?;
+        fs::write(README, readme::refresh(&fs::read_to_string(README)?, &page.text))?;
         println!("Updated the tables in {README}.");
     }
     Ok(())

@@ -26,6 +26,9 @@ use super::{dump_to_corpus, generator, idle_wait};
 use crate::data::results::{Machine, number, utc_timestamp};
 use crate::data::scenario::{Cache, Scenario};
 
+/// Starts the name of the temporary directory in which a run keeps its stores.
+pub(crate) const WORK_DIR_PREFIX: &str = "work-";
+
 /// Creates a terminal progress bar that is cleared when dropped.
 pub fn progress_bar(measurements: usize) -> anyhow::Result<ProgressBar> {
     let style = "{elapsed_precise}  {pos} of {len} done  {wide_msg}";
@@ -60,7 +63,8 @@ impl<'a> Bench<'a> {
     ) -> anyhow::Result<Self> {
         fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
         // The path must be absolute, since relays run in their own working directories.
-        let work = tempfile::Builder::new().prefix("work-").tempdir_in(out.canonicalize()?)?;
+        let work =
+            tempfile::Builder::new().prefix(WORK_DIR_PREFIX).tempdir_in(out.canonicalize()?)?;
         let args = args.clone();
         Ok(Self { launcher, args, events, short, progress, work, filled: HashMap::new() })
     }

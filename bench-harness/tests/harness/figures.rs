@@ -9,11 +9,11 @@ use crate::support::{BENCH, Rig, assert_success};
 use serde_json::{Value, json};
 use zeolite_bench::results::{Folder, Identity, Results, RunInfo};
 
-const README: &str = include_str!("../../../README.md");
-const PAGE: &str = include_str!("../../../docs/benchmarks/README.md");
-const TEMPLATE: &str = include_str!("../../figures.md.in");
+pub(crate) const README: &str = include_str!("../../../README.md");
+pub(crate) const PAGE: &str = include_str!("../../../docs/benchmarks/README.md");
+pub(crate) const ARCHIVE: &str = "docs/benchmarks/rows.tar.zst";
 
-fn root() -> PathBuf {
+pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
@@ -22,17 +22,17 @@ fn blocks(text: &str) -> impl Iterator<Item = &str> {
     text.split("\n\n").map(str::trim_end)
 }
 
-/// Runs `figures` on copies of the README and `page`, with `rows` as the results of `section`.
+/// Runs `figures` on copies of the README and the raw results, with `rows` as the results of `section`.
 /// Returns the regenerated README.
-fn regenerate_readme(page: &str, section: &str, rows: &[Value]) -> String {
-    regenerate(page, section, rows).0
+fn regenerate_readme(section: &str, rows: &[Value]) -> String {
+    regenerate(section, rows).0
 }
 
 /// Like [`regenerate_readme`], but also returns the regenerated page.
-fn regenerate(page: &str, section: &str, rows: &[Value]) -> (String, String) {
+fn regenerate(section: &str, rows: &[Value]) -> (String, String) {
     let rig = Rig::new();
     fs::create_dir_all(rig.path("docs/benchmarks")).unwrap();
-    fs::write(rig.path("docs/benchmarks/README.md"), page).unwrap();
+    fs::copy(root().join(ARCHIVE), rig.path(ARCHIVE)).unwrap();
     fs::write(rig.path("README.md"), README).unwrap();
     let mut folder = Folder::create(&rig.path("out").join(section)).unwrap();
     let mut info = RunInfo { complete: true, ..RunInfo::default() };
@@ -49,7 +49,7 @@ fn regenerate(page: &str, section: &str, rows: &[Value]) -> (String, String) {
     (read("README.md"), read("docs/benchmarks/README.md"))
 }
 
-fn identity(name: &str) -> Identity {
+pub(crate) fn identity(name: &str) -> Identity {
     Identity { name: name.to_owned(), version: format!("{name}-relay 9.9"), ..Identity::default() }
 }
 
@@ -67,12 +67,11 @@ fn sync_row(scenario: &str, case: &str, sink: &str, round: u32, seconds: f64) ->
     })
 }
 
-/// `visits` and `first-copy` are not on the page, so updating them only regenerates the README.
 #[test]
-fn readme_tables_and_captions_match_the_page() {
+fn readme_has_the_generated_tables_and_captions() {
     for start in [
         "| workload |",
-        "**Machine and commit:**",
+        "**Machine and commit.**",
         "**Delivery latency**",
         "| each event goes to |",
         "**Sync throughput**",
@@ -80,27 +79,23 @@ fn readme_tables_and_captions_match_the_page() {
     ] {
         assert!(blocks(README).any(|block| block.starts_with(start)), "no block {start}");
     }
-    for section in ["visits", "first-copy"] {
-        assert_eq!(regenerate_readme(PAGE, section, &[]), README, "run `just figures`");
+}
+
+#[test]
+fn section_from_another_run_is_named_with_its_own_commit() {
+    let (readme, page) = regenerate("sync-up", &[sync_row("sync-up", "strfry", "zeolite", 0, 2.0)]);
+    for text in [readme, page] {
+        let own = text.lines().find(|line| line.starts_with("- `sync-up`: ")).unwrap();
+        assert!(own.contains("at commit abc") && own.contains("zeolite-relay 9.9"), "{own}");
+        assert!(text.contains("The sections come from different runs"), "{text}");
     }
 }
 
 #[test]
-fn readme_names_one_machine_and_commit_only_if_all_its_sections_share_them() {
-    let uniform = PAGE.lines().map(|line| match line.split(' ').next() {
-        Some("Measured") => "Measured on Monday at commit abc, on 2 cores of X.",
-        Some("Relays:") => "Relays: zeolite-relay 9.9 (store format 9), strfry 8.8. The stores.",
-        _ => line,
-    });
-    let uniform = uniform.collect::<Vec<_>>().join("\n");
-    for (old, new, expected) in [
-        ("abc,", "abc,", "are from zeolite 9.9 at `abc` and strfry 8.8, on 2 cores of X.\n"),
-        ("abc,", "def,", "- For queries: zeolite 9.9 at `def` and strfry 8.8, on 2 cores of X.\n"),
-        ("of X", "of Y", "- For queries: zeolite 9.9 at `abc` and strfry 8.8, on 2 cores of Y.\n"),
-    ] {
-        let readme = regenerate_readme(&uniform.replacen(old, new, 1), "visits", &[]);
-        assert!(readme.contains(expected), "{readme}");
-        assert_eq!(readme.contains("all figures are from"), old == new);
+fn section_that_is_not_on_the_page_leaves_it_unchanged() {
+    for section in ["visits", "day", "messenger", "search"] {
+        let (readme, page) = regenerate(section, &[]);
+        assert!(readme == README && page == PAGE, "{section}");
     }
 }
 
@@ -118,12 +113,11 @@ fn sync_rows(download: Value) -> Vec<Value> {
 #[test]
 fn readme_sync_table_drops_extra_columns_and_states_round_counts() {
     let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
-    let readme = regenerate_readme(PAGE, "sync", &rows);
+    let readme = regenerate_readme("sync", &rows);
     for expected in [
         "median of 3 rounds, except that strfry sinks ran once.",
         "\n| strfry → zeolite | NIP-77 | 600 | 0 | 3.00 | 200 | 9.00 |\n",
         "| higher | 200 | 10.0 | - | 20.0 | 1 |\n",
-        "- For mirroring: zeolite 9.9 at `abc`",
         "`just bench-sync 700 --source strfry --rounds 3 --engine zeolite,strfry`",
     ] {
         assert!(readme.contains(expected), "{expected}: {readme}");
@@ -136,7 +130,7 @@ fn second_mirroring_headline_compares_with_strfrys_faster_method() {
         [(30.0, "download", "20.0 | - | 10.0"), (90.0, "sync", "10.0 | - | 20.0")]
     {
         let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, seconds));
-        let readme = regenerate_readme(PAGE, "sync", &rows);
+        let readme = regenerate_readme("sync", &rows);
         let expected =
             format!("`{method}` | events/s, excluding search indexing | higher | 200 | {cells} |");
         assert!(readme.contains(&expected), "{readme}");
@@ -148,7 +142,7 @@ fn failed_download_is_published_with_dashes_and_its_reason() {
     let mut download = sync_row("sync-paged", "strfry", "strfry", 0, 1.0);
     download["report"]["status"] = "error".into();
     download["report"]["error"] = "it was cut off\nlog".into();
-    let (_, page) = regenerate(PAGE, "sync", &sync_rows(download));
+    let (_, page) = regenerate("sync", &sync_rows(download));
     assert!(page.contains("| strfry → strfry | `REQ` | - | - | - | - | - | - | - |"), "{page}");
     assert!(page.contains("run of strfry → strfry failed: it was cut off.\n"), "{page}");
 }
@@ -156,15 +150,14 @@ fn failed_download_is_published_with_dashes_and_its_reason() {
 #[test]
 fn several_rounds_add_their_range_to_the_page_but_not_the_readme() {
     let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
-    let (readme, page) = regenerate(PAGE, "sync", &rows);
+    let (readme, page) = regenerate("sync", &rows);
     let range = "| strfry → zeolite | NIP-77 | 600 | 0 | 2.00–9.00 | 66.7–300 | 7.00 |";
     assert!(page.contains(range) && !readme.contains("2.00–9.00"), "{page}");
 }
 
 #[test]
 fn upload_section_names_its_direction() {
-    let (_, page) =
-        regenerate(PAGE, "sync-up", &[sync_row("sync-up", "strfry", "zeolite", 0, 2.0)]);
+    let (_, page) = regenerate("sync-up", &[sync_row("sync-up", "strfry", "zeolite", 0, 2.0)]);
     assert!(page.contains("just bench-sync 700 --direction up --rounds 1"), "{page}");
     assert!(page.contains("| strfry → zeolite | NIP-77, upload | 600 |"), "{page}");
 }
@@ -181,7 +174,7 @@ fn reconciliation_table_has_both_sizes() {
             rows.push(row);
         }
     }
-    let (_, page) = regenerate(PAGE, "reconcile", &rows);
+    let (_, page) = regenerate("reconcile", &rows);
     for expected in
         ["bench reconcile --events 700 ", "| 700 | nothing | zeolite | 4 |", "| 7,000 | nothing |"]
     {
@@ -190,12 +183,32 @@ fn reconciliation_table_has_both_sizes() {
 }
 
 #[test]
-fn scenario_that_strfry_does_not_support_is_published_with_dashes() {
-    let mut row = sync_row("messenger", "inbox", "zeolite", 0, 1.0);
-    row["report"]["figures"] = json!({"answers_per_s": 500, "relay_cpu_us_per_answer": 200});
-    row["report"]["latencies"] = json!({"eose": {"p50_us": 3_000}});
-    let (_, page) = regenerate(PAGE, "messenger", &[row]);
-    assert!(page.contains("| `inbox` | 500 | - | - | 200 | - | - | 3.00 | - | - |"), "{page}");
+fn fan_out_shows_cpu_time_per_event_beside_the_floor() {
+    let mut rows = Vec::new();
+    for scenario in ["fanout-scaling", "fanout-broadcast"] {
+        for (engine, us) in [("zeolite", 200), ("strfry", 600), ("null-server", 50)] {
+            let times = json!({"mean_us": us, "p50_us": us, "p99_us": us, "p999_us": us});
+            let mut row = sync_row(scenario, "n=100", engine, 0, 1.0);
+            row["report"]["params"] = json!({"subscribers": 100, "rate_per_s": 500});
+            row["report"]["latencies"] = json!({"delivery": times, "last": times});
+            row["report"]["relay"] = json!({"cpu_us_per_event": us});
+            rows.push(row);
+        }
+    }
+    let (readme, page) = regenerate("fanout", &rows);
+    assert!(page.contains("| `n=100` | 200 | 600 | 3.00 | 50.0 | 0.05 |\n"), "{page}");
+    assert!(!readme.contains("null-server"), "{readme}");
+}
+
+#[test]
+fn first_copy_command_names_the_source_that_is_no_sink() {
+    let mut row = sync_row("first-copy", "strfry", "zeolite", 0, 2.0);
+    for name in ["until_idle_events_per_s", "until_idle_s", "until_idle_cpu_us_per_event"] {
+        row["report"]["figures"][name] = 100.into();
+    }
+    let (_, page) = regenerate("first-copy", &[row]);
+    assert!(page.contains("first-copy --events 700 --rounds 1 --engine zeolite,strfry\n"));
+    assert!(page.contains("| strfry → zeolite | default | 600 | 0 | 100 | 100 | 100 |"), "{page}");
 }
 
 #[test]
@@ -205,7 +218,7 @@ fn slow_link_is_no_headline() {
         rows.push(sync_row("sync-slow", case, "zeolite", 0, seconds));
         rows.push(sync_row("sync-slow", case, "strfry", 0, 3.0));
     }
-    let readme = regenerate_readme(PAGE, "sync-slow", &rows);
+    let readme = regenerate_readme("sync-slow", &rows);
     assert!(!readme.contains("| Slow link"), "{readme}");
 }
 
@@ -263,20 +276,6 @@ fn readme_has_no_measurements_outside_generated_blocks() {
 }
 
 #[test]
-fn results_page_matches_its_template() {
-    // A section appears on the page once it has been measured.
-    let is_on_page =
-        |section: &&str| PAGE.contains(&format!("\n## {}\n", section.lines().next().unwrap()));
-    let mut sections = TEMPLATE.split("\n## ");
-    let mut expected = vec![sections.next().unwrap()];
-    expected.extend(sections.filter(is_on_page));
-    for block in blocks(&expected.join("\n## ")).filter(|block| !block.contains('{')) {
-        assert!(blocks(PAGE).any(|own| own == block), "run `just figures`:\n{block}");
-    }
-    assert!(!PAGE.lines().any(|line| line.trim().starts_with('{')), "a placeholder is left");
-}
-
-#[test]
 fn results_page_has_no_targets_and_one_number_or_range_per_cell() {
     for word in ["target", "| met |", "MISSED"] {
         assert!(!PAGE.contains(word), "{word}");
@@ -296,11 +295,11 @@ fn results_page_has_no_targets_and_one_number_or_range_per_cell() {
 }
 
 #[test]
-fn benchmark_docs_contain_only_two_pages_and_linked_charts() {
+fn benchmark_docs_contain_only_two_pages_raw_results_and_linked_charts() {
     let links = PAGE.split("](").skip(1).map(|rest| rest.split(')').next().unwrap());
     let mut expected: BTreeSet<&str> = links.filter(|link| link.ends_with(".svg")).collect();
     assert!(expected.iter().any(|name| README.contains(&format!("(docs/benchmarks/{name})"))));
-    expected.extend(["README.md", "method.md"]);
+    expected.extend(["README.md", "method.md", "rows.tar.zst"]);
     let entries = fs::read_dir(root().join("docs/benchmarks")).unwrap();
     let found: Vec<String> =
         entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -339,7 +338,7 @@ fn unrelated_results_directory_is_rejected() {
 }
 
 #[test]
-fn collecting_section_is_updated_unless_a_correctness_check_failed() {
+fn collecting_succeeds_unless_a_correctness_check_failed() {
     for (verdict, is_written) in [("missed", true), ("wrong", false)] {
         let rig = Rig::new();
         fs::create_dir(rig.path("out")).unwrap();
@@ -354,18 +353,11 @@ fn collecting_section_is_updated_unless_a_correctness_check_failed() {
         figures.arg("--docs").arg(rig.path("docs")).arg("--from").arg(rig.path("out"));
         assert_eq!(figures.output().unwrap().status.success(), is_written);
         assert_eq!(rig.path("docs").exists(), is_written);
-        if is_written {
-            let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
-            let pairs = page.split("\n## ").zip(PAGE.split("\n## "));
-            let changed: Vec<_> = pairs.filter(|(new, old)| new != old).collect();
-            assert_eq!(changed.len(), 1);
-            assert!(changed[0].0.contains("| simulate-collect | 7 |\n"));
-        }
     }
 }
 
 /// Writes fake `apps` results in which strfry and nosfry each beat the other on one request.
-fn write_apps_results(dir: &Path, rounds: u32) {
+pub(crate) fn write_apps_results(dir: &Path, rounds: u32) {
     let mut folder = Folder::create(dir).unwrap();
     let mut info = RunInfo { complete: true, date: "2030-01-02".to_owned(), ..RunInfo::default() };
     info.machine.commit = Some("abc".to_owned());
@@ -410,10 +402,11 @@ fn failed_section_does_not_block_updating_others() {
     let pairs = page.split("\n## ").zip(PAGE.split("\n## "));
     let changed: Vec<&str> = pairs.filter(|(new, old)| new != old).map(|(new, _)| new).collect();
     let [top, apps] = changed[..] else { panic!("{changed:?}") };
-    let mean = "| Queries: 2 typical app requests, uncompressed \
+    let mean = "| Queries on 0 events: 2 typical app requests, uncompressed \
                 | relay CPU per request in µs, geometric mean | lower | 10.0 | 100 | 84.9 | 8.49 | 1 |";
     assert!(top.contains(mean) && top.contains("| Mirroring: "), "{top}");
-    assert!(apps.contains("on 2030-01-02 at commit abc") && !apps.contains('{'), "{apps}");
+    assert!(top.contains("`apps`: Measured on 2030-01-02 at commit abc"), "{top}");
+    assert!(apps.starts_with("Queries from memory") && !apps.contains('{'), "{apps}");
 }
 
 #[test]
@@ -428,7 +421,7 @@ fn value_is_called_a_median_only_with_several_rounds() {
         figures.arg("--docs").arg(rig.path("docs")).arg("--from").arg(rig.path("out"));
         assert_success(&figures.output().unwrap());
         let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
-        let apps = page.split("\n##").find(|section| section.contains("at commit abc")).unwrap();
+        let apps = page.split("\n##").find(|section| section.contains("# App requests")).unwrap();
         assert!(apps.contains(sentence), "{apps}");
         assert_eq!(apps.contains("median"), rounds > 1, "{apps}");
     }

@@ -10,6 +10,7 @@ mod collect;
 mod disk;
 mod emulated_link;
 mod figures;
+mod figures_runs;
 mod interruption;
 mod load_scenarios;
 mod members;

@@ -1,4 +1,4 @@
-//! The summary table at the top of the results page. Rows are updated by their `Topic:` prefix.
+//! The summary table at the top of the results page.
 
 use anyhow::Context;
 
@@ -6,9 +6,13 @@ use super::larger_than_ram::MEAN_EOSE;
 use super::plan::DISK_APPS_SCENARIO;
 use super::queries::{CPU, requests};
 use super::tables::{Metric, RATE, RELAYS, Rows, rounded, rounded_or_dash};
-use super::writes::{PUBLISH_CASE, RATE_UNTIL_IDLE};
+use super::writes::{ONE_AT_A_TIME_CASE, PUBLISH_CASE, RATE_UNTIL_IDLE};
 use crate::reports::result_groups::Group;
 use crate::testbed::engine::STRFRY;
+
+pub(super) const HEADER: &str = "\
+| workload | measure | better | zeolite | strfry | nosfry | ratio | rounds |
+|---|---|---|---:|---:|---:|---:|---:|";
 
 const SYNC_MEASURE: &str = "events/s, excluding search indexing";
 
@@ -20,8 +24,9 @@ pub(super) fn lines(run: &[Group<'_>], rows: &Rows<'_>) -> anyhow::Result<Vec<St
             let text = "relay CPU per request in µs, geometric mean";
             let modes = requests(rows).into_iter().zip(["compressed", "uncompressed"]);
             let lines = modes.map(|(rows, mode)| {
+                let count = rows.cases.len();
                 let workload =
-                    format!("Queries: {} typical app requests, {mode}", rows.cases.len());
+                    format!("Queries on {events} events: {count} typical app requests, {mode}");
                 line(&workload, &rows, CPU, text)
             });
             return lines.collect();
@@ -29,11 +34,15 @@ pub(super) fn lines(run: &[Group<'_>], rows: &Rows<'_>) -> anyhow::Result<Vec<St
         "publish" => {
             let text = "events/s, including search indexing";
             line(
-                "Publishing: 64 concurrent connections",
+                "Publishing: 3,200 events in flight on 64 connections",
                 &rows.only_cases(&[PUBLISH_CASE]),
                 RATE_UNTIL_IDLE,
                 text,
             )
+        }
+        "ingest" => {
+            let rows = rows.only_cases(&[ONE_AT_A_TIME_CASE]);
+            line("Publishing: one event at a time", &rows, RATE, "events/s")
         }
         "sync" => {
             let workload = format!("Mirroring: initial NIP-77 sync from strfry, {events} events");
@@ -42,8 +51,9 @@ pub(super) fn lines(run: &[Group<'_>], rows: &Rows<'_>) -> anyhow::Result<Vec<St
         "sync-paged" => against_fastest_method(Rows::of(run, "sync").only_cases(&[STRFRY]), rows),
         DISK_APPS_SCENARIO => {
             let rows = rows.with_metric(MEAN_EOSE);
+            let count = rows.cases.len();
             let workload =
-                format!("Store larger than RAM: {} typical app requests", rows.cases.len());
+                format!("Store larger than RAM, {events} events: {count} typical app requests");
             line(&workload, &rows, MEAN_EOSE, "time to `EOSE` in ms, geometric mean")
         }
         _ => return Ok(Vec::new()),
@@ -65,35 +75,11 @@ fn against_fastest_method<'a>(mut rows: Rows<'a>, paged: &Rows<'a>) -> anyhow::R
     line(&workload, &rows, RATE, SYNC_MEASURE)
 }
 
-/// Formats one summary row. `workload` starts with `Topic:`, and `text` describes the metric.
+/// Formats one summary row. `text` describes the metric.
 fn line(workload: &str, rows: &Rows<'_>, metric: Metric, text: &str) -> anyhow::Result<String> {
     let better = if metric.is_rate() { "higher" } else { "lower" };
     let values = RELAYS.map(|relay| rounded_or_dash(rows.mean(relay, metric).ok()));
     let ratio = rounded(rows.ratio(metric)?.context("no peer was measured")?);
     let rounds = rows.groups.iter().map(|group| group.rounds()).min().unwrap_or(0);
     Ok(format!("| {workload} | {text} | {better} | {} | {ratio} | {rounds} |", values.join(" | ")))
-}
-
-/// Returns `table` with `new` replacing the rows that have the same `Topic:` prefix.
-pub(super) fn replace(table: &str, new: &[String]) -> String {
-    let Some((topic, _)) = new.first().and_then(|line| line.split_once(':')) else {
-        return table.to_owned();
-    };
-    let mut lines: Vec<&str> = table.lines().collect();
-    let at = lines.iter().position(|line| line.starts_with(topic)).unwrap_or(lines.len());
-    lines.retain(|line| !line.starts_with(topic));
-    lines.splice(at..at, new.iter().map(String::as_str));
-    lines.join("\n")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn replacing_one_topic_keeps_other_rows() {
-        let table = "| workload |\n| A: 1 |\n| A: 2 |\n| B: 3 |";
-        assert_eq!(replace(table, &["| A: 4 |".to_owned()]), "| workload |\n| A: 4 |\n| B: 3 |");
-        assert_eq!(replace(table, &[]), table);
-    }
 }

@@ -6,14 +6,17 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, ensure};
 
+use super::page::RenderedSection;
+use super::provenance::Provenance;
 use crate::data::results::{Machine, Results, utc_timestamp};
 use crate::testbed::engine;
 
-/// The placeholder for the date and the machine.
+/// The name under which the date and the machine are saved.
 const PROVENANCE_KEY: &str = "measured";
 
 /// Runs each benchmark and saves its stdout in `folder`.
 pub(super) fn measure(folder: &Path, benchmarks: &[&'static str]) -> anyhow::Result<()> {
+    fs::create_dir_all(folder)?;
     fs::write(
         output_path(folder, PROVENANCE_KEY),
         Machine::describe(folder)?.provenance(&utc_timestamp()),
@@ -35,22 +38,34 @@ fn output_path(folder: &Path, name: &str) -> PathBuf {
 }
 
 /// Inserts the saved benchmark output into `template`. Returns `None` if any is missing.
-pub(super) fn fill_template(
+pub(super) fn render(
     template: &str,
     folder: &Path,
-    names: &[&str],
-) -> anyhow::Result<Option<String>> {
+    benchmarks: &[&str],
+) -> anyhow::Result<Option<RenderedSection>> {
     let mut values = Vec::new();
-    for &name in names {
+    for &name in benchmarks {
         let Ok(text) = fs::read_to_string(output_path(folder, name)) else { return Ok(None) };
         values.push((name, text.trim().to_owned()));
     }
+    Ok(Some(RenderedSection {
+        text: engine::fill(template, &values),
+        provenance: Provenance { sentence: read_provenance(folder)?, relay_versions: Vec::new() },
+        ..RenderedSection::default()
+    }))
+}
+
+/// Copies the saved output of `benchmarks`, with its provenance, to the directory `to`.
+pub(super) fn copy(from: &Path, to: &Path, benchmarks: &[&str]) -> anyhow::Result<()> {
+    fs::create_dir_all(to)?;
+    for name in benchmarks {
+        fs::copy(output_path(from, name), output_path(to, name))?;
+    }
+    Ok(fs::write(output_path(to, PROVENANCE_KEY), read_provenance(from)?)?)
+}
+
+fn read_provenance(folder: &Path) -> anyhow::Result<String> {
     // Results from 0.1.1 record the machine only in `run.json`, so fall back to that.
-    let of_folder =
-        |_| Results::read(folder).map(|all| all.info.machine.provenance(&all.info.date));
-    values.push((
-        PROVENANCE_KEY,
-        fs::read_to_string(output_path(folder, PROVENANCE_KEY)).or_else(of_folder)?,
-    ));
-    Ok(Some(engine::fill(template, &values)))
+    fs::read_to_string(output_path(folder, PROVENANCE_KEY))
+        .or_else(|_| Ok(Provenance::of(&Results::read(folder)?).sentence))
 }

@@ -3,10 +3,11 @@
 use anyhow::{Context, bail, ensure};
 
 use super::plan::{
-    DISK_APPS_SCENARIO, DISK_SCENARIO, MIXED_WORKLOAD, SLOW_SYNC_SCENARIO,
-    SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
+    DISK_APPS_SCENARIO, DISK_SCENARIO, MBIT_PER_S, MIXED_WORKLOAD, ROUND_TRIP_MS,
+    SLOW_PAGED_SCENARIO, SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
 };
-use super::tables::{RELAYS, Rows};
+use super::provenance::Provenance;
+use super::tables::{NULL_SERVER, RELAYS, Rows};
 use super::{headlines, ranges};
 use crate::data::results::Results;
 use crate::data::scenario::Scenario;
@@ -29,18 +30,14 @@ pub(super) struct RenderedSection {
     pub(super) headlines: Vec<String>,
     /// The section's charts, as `(file name, SVG source)`.
     pub(super) charts: Vec<(String, String)>,
+    pub(super) provenance: Provenance,
 }
 
-/// Renders one section. Fails if a required result is missing or did not pass.
-pub(super) fn render(
-    template: &str,
-    results: &Results,
-    scenarios: &[Scenario],
-    make_tables: MakeTables,
-) -> anyhow::Result<RenderedSection> {
+/// Groups the rows of the page's relays. Fails if the run is unfinished or a row did not pass.
+pub(super) fn checked_groups(results: &Results) -> anyhow::Result<Vec<Group<'_>>> {
     ensure!(results.info.complete, "the run did not finish");
     let mut groups = groups(&results.rows);
-    groups.retain(|group| RELAYS.contains(&group.engine));
+    groups.retain(|group| RELAYS.contains(&group.engine) || group.engine == NULL_SERVER);
     // A sync's case name is its source relay. Drop sources that the page doesn't cover.
     let is_engine = |name: &str| results.info.engines.iter().any(|engine| engine.name == name);
     groups.retain(|group| RELAYS.contains(&group.case) || !is_engine(group.case));
@@ -55,8 +52,19 @@ pub(super) fn render(
             bail!("{} {} {}: {failure}", group.engine, group.scenario, group.case);
         }
     }
-    let mut text = template.replace("{measured}", &provenance(results, &groups));
-    text = text.replace("{rounds}", &describe_rounds(&groups));
+    Ok(groups)
+}
+
+/// Renders one section. Fails if a required result is missing or did not pass.
+pub(super) fn render(
+    template: &str,
+    results: &Results,
+    scenarios: &[Scenario],
+    make_tables: MakeTables,
+) -> anyhow::Result<RenderedSection> {
+    let groups = checked_groups(results)?;
+    let conditions = describe_rounds(&groups) + describe_unlocked_stores(&groups);
+    let mut text = template.replace("{rounds}", &conditions);
     text = text.replace("{failures}", &describe_failures(&groups));
     for table in ranges::tables_with_ranges(&groups, make_tables)? {
         text = text.replacen("{table}", &table, 1);
@@ -76,21 +84,17 @@ pub(super) fn render(
             }
         }
     }
-    Ok(RenderedSection { text, headlines, charts })
+    Ok(RenderedSection { text, headlines, charts, provenance: Provenance::of(results) })
 }
 
-fn provenance(results: &Results, groups: &[Group<'_>]) -> String {
-    let info = &results.info;
-    let rows = || groups.iter().flat_map(|group| &group.rows);
-    let relays = info.engines.iter().filter(|relay| rows().any(|row| row.engine == **relay));
-    let versions: Vec<&str> = relays.map(|relay| relay.version.as_str()).collect();
-    let stores =
-        match rows().filter_map(|row| row.report.params.get(STORE_LOCKED_PARAM)?.as_bool()).min() {
-            Some(true) => " The stores were locked in memory.",
-            Some(false) => " The stores were not locked in memory, but no row read them from disk.",
-            None => "",
-        };
-    format!("{}\nRelays: {}.{stores}", info.machine.provenance(&info.date), versions.join(", "))
+/// Returns a sentence to append if a store should have been locked in memory, but was not.
+fn describe_unlocked_stores(groups: &[Group<'_>]) -> &'static str {
+    let mut rows = groups.iter().flat_map(|group| &group.rows);
+    if rows.any(|row| row.report.params.get(STORE_LOCKED_PARAM) == Some(&false.into())) {
+        " The stores were not locked in memory, but no row read them from disk."
+    } else {
+        ""
+    }
 }
 
 /// Returns a line for each sync that failed, to be appended to a paragraph.
@@ -124,6 +128,10 @@ fn command(scenario: &Scenario, rows: &Rows<'_>) -> String {
     let mut recipe = match (rows.scenario, corpus.map(|corpus| corpus.events)) {
         ("sync", Some(events)) => format!("bench-sync {events}"),
         (SLOW_SYNC_SCENARIO, Some(events)) => format!("bench-sync-slow {events}"),
+        (SLOW_PAGED_SCENARIO, Some(events)) => format!(
+            "bench-sync {events} --mechanism paged \
+             --round-trip-ms {ROUND_TRIP_MS} --mbit-per-s {MBIT_PER_S}"
+        ),
         (UPLOAD_SCENARIO, Some(events)) => format!("bench-sync {events} --direction up"),
         (SMALL_RECONCILE_SCENARIO, Some(events)) => format!("bench reconcile --events {events}"),
         (name @ (DISK_SCENARIO | DISK_APPS_SCENARIO), Some(events)) => {
@@ -142,5 +150,8 @@ fn command(scenario: &Scenario, rows: &Rows<'_>) -> String {
     {
         recipe += &format!(" --corpus {}", corpus.shape);
     }
-    format!("just {recipe} --rounds {rounds} --engine {}", rows.relays.join(","))
+    // A sync's cases are its sources, which need not be sinks too.
+    let mut relays = RELAYS.to_vec();
+    relays.retain(|relay| rows.relays.contains(relay) || rows.cases.contains(relay));
+    format!("just {recipe} --rounds {rounds} --engine {}", relays.join(","))
 }

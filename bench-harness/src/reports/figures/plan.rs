@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 
-use super::tables::NOSFRY;
+use super::tables::{NOSFRY, NULL_SERVER};
 use crate::data::scenario::{self, GROWTH_SCENARIO, Kind, Scenario};
 use crate::measurements::collect::simulation::SimulateCollectArgs;
 use crate::measurements::collect::{self, CollectArgs};
@@ -14,12 +14,16 @@ use crate::measurements::schedule;
 use crate::measurements::sync::options::{Direction, SyncSetup};
 use crate::reports::report;
 use crate::testbed::args::{CommonArgs, defaults};
-use crate::testbed::engine::STRFRY;
+use crate::testbed::engine::{STRFRY, ZEOLITE};
 
 /// The scenario `sync` over the network link of `just bench-sync-slow`.
 pub(super) const SLOW_SYNC_SCENARIO: &str = "sync-slow";
-const ROUND_TRIP_MS: u64 = 100;
-const MBIT_PER_S: u64 = 20;
+pub(super) const ROUND_TRIP_MS: u64 = 100;
+pub(super) const MBIT_PER_S: u64 = 20;
+
+/// The scenario `sync-paged` over the same link. `strfry download` needs lifted limits, so this
+/// cannot be part of [`SLOW_SYNC_SCENARIO`].
+pub(super) const SLOW_PAGED_SCENARIO: &str = "sync-slow-paged";
 
 /// The scenario `sync` with `--direction up`.
 pub(super) const UPLOAD_SCENARIO: &str = "sync-up";
@@ -28,13 +32,15 @@ pub(super) const UPLOAD_SCENARIO: &str = "sync-up";
 pub(super) const SMALL_RECONCILE_SCENARIO: &str = "reconcile-small";
 
 /// Scenarios that the page runs a second time, as `(name, built-in scenario, title)`.
-const VARIANTS: [(&str, &str, &str); 3] = [
+const VARIANTS: [(&str, &str, &str); 4] = [
     (SLOW_SYNC_SCENARIO, "sync", "Mirroring over a slow network link"),
+    (SLOW_PAGED_SCENARIO, "sync-paged", "Mirroring by REQ over a slow network link"),
     (UPLOAD_SCENARIO, "sync", "Uploading"),
     (SMALL_RECONCILE_SCENARIO, "reconcile", "Reconciliation of a smaller set"),
 ];
 
 pub(super) const MIXED_WORKLOAD: &str = "day-apps";
+pub(super) const FIRST_COPY_SCENARIO: &str = "first-copy";
 pub(super) const DISK_SCENARIO: &str = "disk";
 pub(super) const DISK_APPS_SCENARIO: &str = "disk-apps";
 
@@ -44,39 +50,46 @@ const README_ROUNDS: u32 = 3;
 /// Overrides the scenarios' timeouts, which are too short for a million events.
 const TIMEOUT_S: u64 = 3600;
 
+const NULL_SERVER_FILE: &str = "bench-harness/more/null-server.toml";
+
 const MILLION: u64 = 1_000_000;
+
+/// Enough events that a fifth of zeolite's store is above the minimum memory limit.
+const LARGER_THAN_RAM_EVENTS: u64 = 600_000;
 
 const KILLS: u32 = 200;
 
 /// A trial run divides the numbers of kills, upstreams, authors and members by this factor.
 const TRIAL_RUN_SIZE_DIVISOR: u32 = 20;
 
-/// Each entry is `(section, scenario, corpus size override, rounds)`.
+/// Each entry is `(section, scenario, corpus size override, rounds)`. The sizes and rounds keep a
+/// full run under two hours on two cores. Scenarios of the same size share populated stores.
 const SCENARIO_PLAN: &[(&str, &str, Option<u64>, u32)] = &[
     ("fanout", "fanout-scaling", None, README_ROUNDS),
     ("fanout", "fanout-broadcast", None, README_ROUNDS),
-    ("churn", "churn", None, 2),
+    ("churn", "churn", None, 1),
     ("connections", "connections", None, 1),
-    ("ingest", "ingest", Some(50_000), 2),
+    ("ingest", "ingest", Some(50_000), README_ROUNDS),
     ("publish", "publish", None, README_ROUNDS),
-    ("transfer", "transfer", Some(100_000), 2),
-    ("sync-slow", SLOW_SYNC_SCENARIO, Some(10_000), README_ROUNDS),
-    ("messenger", "messenger", Some(200_000), 2),
-    ("search", "search", None, 1),
-    ("apps", "apps", None, README_ROUNDS),
-    ("day", MIXED_WORKLOAD, None, 1),
-    ("visits", "visits", None, 2),
-    ("query", "query", Some(MILLION), 2),
-    ("query", "query-deflate", Some(MILLION), 1),
-    ("first-copy", "first-copy", None, 3),
+    ("transfer", "transfer", Some(100_000), 1),
+    ("sync-slow", SLOW_SYNC_SCENARIO, Some(10_000), 1),
+    ("sync-slow-paged", SLOW_PAGED_SCENARIO, Some(10_000), 1),
+    ("apps", "apps", Some(200_000), README_ROUNDS),
+    ("query", "query", Some(100_000), 1),
+    ("query", "query-deflate", Some(100_000), 1),
     ("sync", "sync", Some(MILLION), README_ROUNDS),
     ("sync", "sync-paged", Some(MILLION), README_ROUNDS),
+    ("first-copy", FIRST_COPY_SCENARIO, Some(MILLION), 1),
     ("sync-up", UPLOAD_SCENARIO, Some(100_000), 1),
     ("reconcile", SMALL_RECONCILE_SCENARIO, Some(100_000), 1),
-    ("reconcile", "reconcile", None, 1),
-    ("disk-apps", DISK_APPS_SCENARIO, None, README_ROUNDS),
-    ("disk", DISK_SCENARIO, None, 1),
+    ("reconcile", "reconcile", Some(500_000), 1),
+    ("disk-apps", DISK_APPS_SCENARIO, Some(LARGER_THAN_RAM_EVENTS), README_ROUNDS),
+    ("disk", DISK_SCENARIO, Some(LARGER_THAN_RAM_EVENTS), 1),
     ("growth", GROWTH_SCENARIO, None, 1),
+    ("visits", "visits", None, 2),
+    ("day", MIXED_WORKLOAD, None, 1),
+    ("messenger", "messenger", Some(200_000), 2),
+    ("search", "search", None, 1),
 ];
 
 pub(super) fn scenarios(section: &str) -> anyhow::Result<Vec<Scenario>> {
@@ -120,12 +133,18 @@ pub(super) fn measure_scenarios(
     }
     let mut setup = SyncSetup::default();
     match section {
-        // strfry takes about eight minutes to receive a million events.
+        "fanout" => {
+            common.engine_file.push(NULL_SERVER_FILE.into());
+            common.engine.push(NULL_SERVER.to_owned());
+        }
+        // strfry has no work left after a sync, so its figures are those of `sync`.
+        FIRST_COPY_SCENARIO => setup.sink = Some(ZEOLITE.to_owned()),
+        // strfry takes several minutes to receive a million events.
         "sync" if common.rounds.is_none() => setup.single_round_sink = Some(STRFRY),
-        SLOW_SYNC_SCENARIO => {
+        SLOW_SYNC_SCENARIO | SLOW_PAGED_SCENARIO => {
             setup.options.round_trip_ms = Some(ROUND_TRIP_MS);
             setup.options.mbit_per_s = Some(MBIT_PER_S);
-            setup.realistic = true;
+            setup.realistic = section == SLOW_SYNC_SCENARIO;
         }
         UPLOAD_SCENARIO => setup.options.direction = Direction::Up,
         // Relays keep different subsets of `network-v2`, which would add differences to reconcile.

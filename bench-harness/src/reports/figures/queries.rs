@@ -1,10 +1,9 @@
-//! Result tables for queries: app requests, repeated filters, private messages and search.
+//! Result tables for queries: app requests and repeated filters.
 
-use super::plan::MIXED_WORKLOAD;
-use super::tables::{MEMORY, Metric, Rows, SECONDS, rounded};
+use super::tables::{Metric, Rows, rounded};
 use crate::data::text_table::TextTable;
 use crate::reports::result_groups::Group;
-use crate::testbed::engine::{STRFRY, ZEOLITE};
+use crate::testbed::engine::ZEOLITE;
 
 /// Case name suffix that marks a run with WebSocket compression.
 const DEFLATE_SUFFIX: &str = " deflate";
@@ -67,27 +66,6 @@ fn add_baseline_column(
     Ok(table)
 }
 
-/// Builds the mixed workload table, with one row per client count and relay.
-pub(super) fn mixed_workload(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let cpu = Metric::new("relay CPU, us/s for each client", "figures.cpu_us_per_client_s");
-    let busiest = Metric::new("busiest thread, % of the CPU", "figures.busiest_thread_share");
-    let metrics = [
-        cpu,
-        Metric::thousands("`EOSE` p99, ms", "latencies.eose.p99_us"),
-        Metric::thousands("in visits of apps", "latencies.app_eose.p99_us"),
-        Metric::thousands("delivery p99, ms", "latencies.delivery.p99_us"),
-        MEMORY,
-        Metric { scale: 100.0, ..busiest },
-    ];
-    let metrics = metrics.map(|metric| Metric { if_missing: Some("-"), ..metric });
-    let names = |case: &str, relay: &str| [format!("`{case}`"), relay.to_owned()];
-    Ok(vec![Rows::of(run, MIXED_WORKLOAD).with_metric(cpu).table_by_case_and_relay(
-        ["clients", "relay"],
-        names,
-        &metrics,
-    )?])
-}
-
 /// Tabulates each metric's mean over all filters, then the filters where zeolite is behind.
 pub(super) fn repeated_filters(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
     let (plain, compressed) = (Rows::of(run, "query"), Rows::of(run, "query-deflate"));
@@ -114,34 +92,4 @@ pub(super) fn repeated_filters(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTabl
     }
     table.lines.extend(lost);
     Ok(vec![table])
-}
-
-pub(super) fn messenger(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let mut rows = Rows::of(run, "messenger");
-    // A release of strfry that cannot withhold private kinds gets a column of dashes.
-    if !rows.relays.contains(&STRFRY) {
-        rows.relays.insert(1, STRFRY);
-    }
-    Ok(vec![rows.with_metric(QUERY_RATE).compare(&QUERY_METRICS)?])
-}
-
-pub(super) fn search(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let rows = Rows::of(run, "search");
-    let p99 = Metric::thousands("p99, ms", "latencies.eose.p99_us");
-    let times = [EOSE_LATENCY, Metric { if_missing: Some("-"), ..p99 }];
-    let searches = rows.with_metric(EOSE_LATENCY).table_by_case_and_relay(
-        ["case"],
-        |case, _| [format!("`{case}`")],
-        &times,
-    )?;
-    let metrics = [
-        Metric { heading: "seconds to build the index", ..SECONDS },
-        Metric::new("CPU, us/note", "figures.cpu_us_per_note"),
-        Metric::new("bytes/note", "figures.bytes_per_note"),
-        Metric::millions("memory, MB", "figures.memory_bytes_max"),
-    ];
-    Ok(vec![
-        searches,
-        rows.only_cases(&["index"]).table_by_case_and_relay([], |_, _| [], &metrics)?,
-    ])
 }

@@ -1,23 +1,26 @@
-//! Sections of the results page. Each states its commit and machine, so it can be updated alone.
+//! Sections of the results page. Each has its own subdirectory in a results folder.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 
 use self::Source::{Collecting, Members, Microbenchmarks, ReportOnly, Scenarios};
 use super::page::{self, MakeTables, RenderedSection, TEMPLATE};
+use super::provenance::{self, Provenance};
 use super::{headlines, larger_than_ram, microbenchmarks, plan, queries, subscribers, writes};
-use crate::data::results::{Record, Results, utc_timestamp};
+use crate::data::results::{Folder, Record, Results, utc_timestamp};
 use crate::data::table::Table;
 use crate::measurements::{collect, members};
 use crate::reports::result_groups::distinct;
 use crate::testbed::args::CommonArgs;
+use crate::testbed::bench::WORK_DIR_PREFIX;
 use crate::testbed::engine;
 
 pub(super) struct Section {
     /// The value that `--only` accepts, and the name of the section's results subdirectory.
     pub(super) name: &'static str,
+    /// The section's first line in the template. Empty if it is not on the page.
     heading: &'static str,
     source: Source,
 }
@@ -54,12 +57,11 @@ pub(super) const SECTIONS: &[Section] = &[
     section("publish", "## Publishing", Scenarios(writes::publish)),
     section("transfer", "## Import and size", Scenarios(writes::transfer)),
     section("sync-slow", "## Mirroring over a slow network link", Scenarios(writes::slow_link)),
-    section("messenger", "## Private messages", Scenarios(queries::messenger)),
-    section("search", "## Search", Scenarios(queries::search)),
+    section("sync-slow-paged", "### With lifted limits", Scenarios(writes::slow_link_paged)),
     section("apps", "## Queries from memory", Scenarios(queries::apps)),
-    section("day", "## Mixed workload", Scenarios(queries::mixed_workload)),
     section("query", "### Repeated filters", Scenarios(queries::repeated_filters)),
     section("sync", "## Mirroring", Scenarios(writes::mirroring)),
+    section("first-copy", "### Including the search index", Scenarios(writes::first_copy)),
     section("sync-up", "## Uploading", Scenarios(writes::upload)),
     section("reconcile", "## Reconciling a nearly full sink", Scenarios(writes::reconcile)),
     section("disk-apps", "## Queries on a store larger than RAM", Scenarios(larger_than_ram::apps)),
@@ -69,14 +71,16 @@ pub(super) const SECTIONS: &[Section] = &[
         Scenarios(larger_than_ram::bulk_work),
     ),
     section("growth", "## Ingest as the store grows", Scenarios(larger_than_ram::growth)),
-    section("collecting", "## Collecting", Collecting),
-    section("members", "## Private relay logins and joins", Members),
 ];
 
-/// Report-only benchmarks that `--only` accepts. Each uses the heading of a related section.
+/// Report-only benchmarks that `--only` accepts.
 pub(super) const REPORT_ONLY_SECTIONS: &[Section] = &[
-    section("visits", "## Queries from memory", ReportOnly),
-    section("first-copy", "## Mirroring", ReportOnly),
+    section("visits", "", ReportOnly),
+    section("day", "", ReportOnly),
+    section("messenger", "", ReportOnly),
+    section("search", "", ReportOnly),
+    section("collecting", "", Collecting),
+    section("members", "", Members),
 ];
 
 const fn section(name: &'static str, heading: &'static str, source: Source) -> Section {
@@ -88,25 +92,21 @@ impl Section {
         matches!(self.source, Scenarios(..) | ReportOnly | Collecting)
     }
 
-    /// Runs the section's benchmarks into `folder`. `events` sets the corpus size of a trial run.
-    pub(super) fn measure(
+    /// Measures the section, unless `folder` already has its results and they passed.
+    pub(super) fn measure_unless_done(
         &self,
         folder: &Path,
         events: Option<u64>,
         common: &CommonArgs,
     ) -> anyhow::Result<()> {
-        match self.source {
-            Scenarios(_) | ReportOnly => {
-                plan::measure_scenarios(self.name, &folder.join(self.name), events, common)?;
-            }
-            Collecting => _ = plan::measure_collecting(folder, events)?,
-            Members => _ = plan::measure_members(folder, events)?,
-            Microbenchmarks(benchmarks) => microbenchmarks::measure(folder, benchmarks)?,
+        if let Ok(Some(_)) = self.render(folder) {
+            eprintln!("It is already in {}.", folder.display());
+            return Ok(());
         }
-        Ok(())
+        self.measure(folder, events, common)
     }
 
-    /// Backs up a failed section's results and reruns all of it, so that its rows share a commit.
+    /// Reruns all of a failed section, so that its rows share a commit.
     pub(super) fn retry(&self, folder: &Path, common: &CommonArgs) -> anyhow::Result<()> {
         let Some(results) = self.results(folder)? else { return Ok(()) };
         if results.info.complete && results.rows.iter().all(Record::passed) {
@@ -114,11 +114,55 @@ impl Section {
         }
         // Reuse the failed run's corpus size, which `--events` may have overridden.
         let events = results.rows.iter().find_map(|row| Some(row.corpus.as_ref()?.events));
+        self.measure(folder, events, common)
+    }
+
+    /// Runs the section's benchmarks into `folder`. `events` sets the corpus size of a trial run.
+    fn measure(
+        &self,
+        folder: &Path,
+        events: Option<u64>,
+        common: &CommonArgs,
+    ) -> anyhow::Result<()> {
         let own = folder.join(self.name);
         if own.exists() {
-            fs::rename(&own, own.with_extension(format!("before-{}", utc_timestamp())))?;
+            set_aside(&own)?;
         }
-        self.measure(folder, events, common)
+        match self.source {
+            Scenarios(_) | ReportOnly => plan::measure_scenarios(self.name, &own, events, common)?,
+            Collecting => _ = plan::measure_collecting(folder, events)?,
+            Members => _ = plan::measure_members(folder, events)?,
+            Microbenchmarks(benchmarks) => microbenchmarks::measure(&own, benchmarks)?,
+        }
+        Ok(())
+    }
+
+    /// Checks the section's results in `folder`, and copies them over those in `published`.
+    pub(super) fn publish(&self, folder: &Path, published: &Path) -> anyhow::Result<()> {
+        let missing = || format!("{} has no results for it", folder.display());
+        self.render(folder)?.with_context(missing)?;
+        let own = published.join(self.name);
+        if own.exists() {
+            fs::remove_dir_all(&own)?;
+        }
+        match self.source {
+            Scenarios(_) => {
+                let results = self.results(folder)?.with_context(missing)?;
+                let mut copy = Folder::create(&own)?;
+                copy.describe(&results.info)?;
+                results.rows.iter().try_for_each(|row| copy.append(row))
+            }
+            Microbenchmarks(benchmarks) => {
+                microbenchmarks::copy(&self.directory(folder), &own, benchmarks)
+            }
+            ReportOnly | Collecting | Members => Ok(()),
+        }
+    }
+
+    /// Returns this section's subdirectory of `folder`, falling back to `folder` itself.
+    fn directory(&self, folder: &Path) -> PathBuf {
+        let own = folder.join(self.name);
+        if own.exists() { own } else { folder.to_owned() }
     }
 
     /// Reads this section's results from its subdirectory, falling back to `folder` itself.
@@ -135,104 +179,95 @@ impl Section {
     }
 
     /// Renders the section, or returns `None` if it has no results. Fails if a check failed.
+    /// A section that is not on the page has no text.
     pub(super) fn render(&self, folder: &Path) -> anyhow::Result<Option<RenderedSection>> {
-        let template = self.find(TEMPLATE)?;
-        let text = match self.source {
+        match self.source {
             Scenarios(make_tables) => {
                 let Some(results) = self.results(folder)? else { return Ok(None) };
                 let scenarios = plan::scenarios(self.name)?;
-                return page::render(template, &results, &scenarios, make_tables).map(Some);
+                page::render(self.template(), &results, &scenarios, make_tables).map(Some)
+            }
+            Microbenchmarks(benchmarks) => {
+                microbenchmarks::render(self.template(), &self.directory(folder), benchmarks)
             }
             ReportOnly => {
                 let Some(results) = self.results(folder)? else { return Ok(None) };
-                if let Some(failure) = results.rows.iter().find_map(Record::failure) {
-                    bail!(failure);
-                }
-                return Ok(Some(RenderedSection::default()));
+                page::checked_groups(&results)?;
+                let provenance = Provenance::of(&results);
+                Ok(Some(RenderedSection { provenance, ..RenderedSection::default() }))
             }
-            Collecting => fill_tables(template, folder, &[collect::REAL, collect::SIMULATED])?,
-            Members => fill_tables(template, folder, &[members::NAME])?,
-            Microbenchmarks(benchmarks) => {
-                microbenchmarks::fill_template(template, folder, benchmarks)?
-            }
-        };
-        Ok(text.map(|text| RenderedSection { text, ..RenderedSection::default() }))
-    }
-
-    /// Returns this section's text in `page`, from its heading up to the next section.
-    pub(super) fn find<'a>(&self, page: &'a str) -> anyhow::Result<&'a str> {
-        let start_of = |text: &str, section: &Self| text.find(&format!("\n{}\n", section.heading));
-        let start =
-            start_of(page, self).with_context(|| format!("the page lacks {}", self.heading))?;
-        let rest = &page[start + 1..];
-        let end = SECTIONS.iter().filter_map(|next| start_of(rest, next)).min();
-        Ok(&rest[..end.unwrap_or(rest.len())])
-    }
-
-    /// Rebuilds the page from the template, using `new` for this section and copying the others
-    /// from `current_page`. Sections that were never measured are omitted.
-    pub(super) fn update_page(
-        &self,
-        current_page: &str,
-        new: &RenderedSection,
-    ) -> anyhow::Result<String> {
-        let table = current_page.split("\n\n").find(|block| block.starts_with("| workload |"));
-        let headlines =
-            headlines::replace(table.context("the page has no summary table")?, &new.headlines);
-        let mut page = engine::fill(TEMPLATE, &[("headlines", headlines)]);
-        for section in SECTIONS {
-            let template = section.find(TEMPLATE)?;
-            page = if section.name == self.name {
-                page.replacen(template, &new.text, 1)
-            } else if let Ok(text) = section.find(current_page) {
-                page.replacen(template, text, 1)
-            } else {
-                page.replacen(&format!("\n{template}"), "", 1)
-            };
+            Collecting => check_tables(folder, &[collect::REAL, collect::SIMULATED]),
+            Members => check_tables(folder, &[members::NAME]),
         }
-        Ok(page)
+    }
+
+    /// The offset of the newline before this section's heading in the template.
+    fn position(&self) -> usize {
+        TEMPLATE.find(&format!("\n{}\n", self.heading)).expect("the template has every heading")
+    }
+
+    /// Returns this section's part of the template, up to the next section.
+    fn template(&self) -> &'static str {
+        let start = self.position();
+        let end = SECTIONS.iter().map(Self::position).filter(|next| *next > start).min();
+        &TEMPLATE[start..end.unwrap_or(TEMPLATE.len())]
     }
 }
 
-/// Inserts the tables saved by the subcommands in `names`. Returns `None` if any is missing.
-fn fill_tables(template: &str, folder: &Path, names: &[&str]) -> anyhow::Result<Option<String>> {
-    let mut text = template.to_owned();
+/// The results page, and its charts as `(file name, SVG source)`.
+pub(super) struct Page {
+    pub(super) text: String,
+    pub(super) charts: Vec<(String, String)>,
+}
+
+/// Renders the page from the results in `folder`. Sections without results are omitted.
+pub(super) fn render_page(folder: &Path) -> anyhow::Result<Page> {
+    let mut sections: Vec<&Section> = SECTIONS.iter().collect();
+    sections.sort_by_key(|section| section.position());
+    let introduction = &TEMPLATE[..sections[0].position()];
+    let mut rendered = Vec::new();
+    for section in sections {
+        let failure = || format!("cannot render the section {}", section.name);
+        rendered.extend(section.render(folder).with_context(failure)?.map(|it| (section.name, it)));
+    }
+    let provenances: Vec<_> = rendered.iter().map(|(name, it)| (*name, &it.provenance)).collect();
+    let mut summary = vec![headlines::HEADER];
+    summary.extend(rendered.iter().flat_map(|(_, it)| &it.headlines).map(String::as_str));
+    let values =
+        [("provenance", provenance::paragraph(&provenances)), ("headlines", summary.join("\n"))];
+    let mut page = Page { text: engine::fill(introduction, &values), charts: Vec::new() };
+    for (_, section) in rendered {
+        page.text += &section.text;
+        page.charts.extend(section.charts);
+    }
+    Ok(page)
+}
+
+/// Renames the results of an earlier attempt, and deletes any stores that a killed run left there.
+fn set_aside(directory: &Path) -> anyhow::Result<()> {
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(WORK_DIR_PREFIX) {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    Ok(fs::rename(directory, directory.with_extension(format!("before-{}", utc_timestamp())))?)
+}
+
+/// Checks the tables saved by the subcommands in `names`. Returns `None` if any is missing.
+fn check_tables(folder: &Path, names: &[&str]) -> anyhow::Result<Option<RenderedSection>> {
+    let mut section = RenderedSection::default();
     for name in names {
         let Some(table) = Table::read(folder, name)? else { return Ok(None) };
         table.check()?;
-        text = text.replace(&format!("{{{name}}}"), &table.page_markdown());
+        section.provenance.sentence = table.about;
     }
-    Ok(Some(text))
+    Ok(Some(section))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const PAGE: &str = include_str!("../../../../docs/benchmarks/README.md");
-
-    #[test]
-    fn updating_one_section_leaves_others_unchanged() {
-        for section in SECTIONS {
-            let text = format!("{}\n\nnew\n", section.heading);
-            let Ok(old) = section.find(PAGE) else { continue };
-            let expected = PAGE.replacen(old, &text, 1);
-            let page = section
-                .update_page(PAGE, &RenderedSection { text, ..RenderedSection::default() })
-                .unwrap();
-            assert!(page == expected, "{}", section.name);
-        }
-    }
-
-    #[test]
-    fn missing_section_is_inserted_in_template_order() {
-        for section in SECTIONS {
-            let Ok(text) = section.find(PAGE) else { continue };
-            let without = PAGE.replacen(&format!("\n{text}"), "", 1);
-            let rendered = RenderedSection { text: text.to_owned(), ..RenderedSection::default() };
-            assert!(section.update_page(&without, &rendered).unwrap() == PAGE, "{}", section.name);
-        }
-    }
 
     #[test]
     fn every_planned_scenario_exists() {

@@ -1,6 +1,6 @@
 //! Result tables for fan-out, subscription churn and idle connections.
 
-use super::tables::{Metric, Rows, rounded};
+use super::tables::{Metric, NULL_SERVER, Rows, rounded, rounded_or_dash};
 use crate::data::results::number;
 use crate::data::text_table::TextTable;
 use crate::reports::result_groups::Group;
@@ -14,10 +14,26 @@ const LATENCIES: [Metric; 4] = [
 ];
 
 pub(super) fn fan_out(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let rows = Rows::of(run, "fanout-broadcast");
+    let scaling = Rows::of(run, "fanout-scaling");
+    let per_event = Metric::new("relay CPU, us/event", "relay.cpu_us_per_event");
+    let mut cost = scaling.compare(&[per_event])?;
+    add_floor_column(&mut cost, &scaling, Metric { heading: "floor", ..per_event });
+    add_floor_column(&mut cost, &scaling, Metric { heading: "floor: p50, ms", ..LATENCIES[1] });
+
+    let broadcast = Rows::of(run, "fanout-broadcast");
     let last = Metric::thousands("last socket, p50, ms", "latencies.last.p50_us");
-    let cpu = Metric::new("relay CPU, us/delivery", "relay.cpu_us_per_event");
-    Ok(vec![latencies(run, &rows.relays)?, rows.compare(&[last, cpu])?])
+    let per_delivery = Metric { heading: "relay CPU, us/delivery", ..per_event };
+    let mut broadcast_cost = broadcast.compare(&[last, per_delivery])?;
+    add_floor_column(&mut broadcast_cost, &broadcast, Metric { heading: "floor", ..per_delivery });
+    Ok(vec![latencies(run, &broadcast.relays)?, cost, broadcast_cost])
+}
+
+/// Appends the null server's values. Results that `figures` did not measure get dashes.
+fn add_floor_column(table: &mut TextTable, rows: &Rows<'_>, metric: Metric) {
+    table.lines[0].push(metric.heading.to_owned());
+    for (line, case) in table.lines[1..].iter_mut().zip(&rows.cases) {
+        line.push(rounded_or_dash(rows.value(case, NULL_SERVER, metric).ok()));
+    }
 }
 
 fn latencies(run: &[Group<'_>], relays: &[&str]) -> anyhow::Result<TextTable> {

@@ -13,6 +13,9 @@ pub(super) const NOSFRY: &str = "nosfry";
 /// The relays compared on the results page. nosfry is optional.
 pub(super) const RELAYS: [&str; 3] = [ZEOLITE, STRFRY, NOSFRY];
 
+/// The server that only forwards events. The fan-out section shows it as the floor.
+pub(super) const NULL_SERVER: &str = "null-server";
+
 pub(super) const RATE: Metric = Metric::new("events/s", "figures.events_per_s");
 pub(super) const SECONDS: Metric = Metric::new("seconds", "figures.seconds");
 pub(super) const MEMORY: Metric = Metric::millions("memory, MB", "usage.anonymous_peak_bytes");

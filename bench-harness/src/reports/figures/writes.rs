@@ -1,12 +1,16 @@
 //! Result tables for publishing, importing and mirroring.
 
-use super::plan::{SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO};
+use super::plan::{
+    FIRST_COPY_SCENARIO, SLOW_PAGED_SCENARIO, SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO,
+    UPLOAD_SCENARIO,
+};
 use super::tables::{MEMORY, Metric, RATE, Rows, SECONDS};
 use crate::data::text_table::TextTable;
 use crate::measurements::sync::split_case;
 use crate::reports::result_groups::Group;
 
 pub(super) const PUBLISH_CASE: &str = "64x50 new";
+pub(super) const ONE_AT_A_TIME_CASE: &str = "1x1 new";
 pub(super) const RATE_UNTIL_IDLE: Metric =
     Metric::new("events/s until idle", "figures.until_idle_events_per_s");
 
@@ -18,25 +22,34 @@ const SYNC_METRICS: [Metric; 5] = [
     Metric { heading: "sink memory, MB", ..MEMORY },
 ];
 
+const UNTIL_IDLE_METRICS: [Metric; 3] = [
+    RATE_UNTIL_IDLE,
+    Metric::new("seconds", "figures.until_idle_s"),
+    Metric::new("CPU, us/event", "figures.until_idle_cpu_us_per_event"),
+];
+
+const SLOW_LINK_METRICS: [Metric; 3] = [
+    SECONDS,
+    Metric::millions("MB down", "figures.down_bytes"),
+    Metric::millions("MB up", "figures.up_bytes"),
+];
+
 pub(super) fn publish(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let metrics = [
-        RATE_UNTIL_IDLE,
-        Metric::new("seconds", "figures.until_idle_s"),
-        Metric::new("CPU, us/event", "figures.until_idle_cpu_us_per_event"),
-        Metric { heading: "events/s until the last `OK`", ..RATE },
-    ];
+    let until_ok = Metric { heading: "events/s until the last `OK`", ..RATE };
+    let metrics = [&UNTIL_IDLE_METRICS[..], &[until_ok]].concat();
     Ok(vec![Rows::of(run, "publish").by_relay(PUBLISH_CASE, &metrics)?])
 }
 
 pub(super) fn ingest(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
     let rows = Rows::of(run, "ingest");
-    let passes = ["4x200 new", "64x50 new", "1x1 new", "4x200 again"];
+    // `64x50` is left to `publish`, which runs it for longer.
+    let passes = [ONE_AT_A_TIME_CASE, "4x200 new", "4x200 again"];
     let cpu = Metric::new("CPU, us/event", "relay.cpu_us_per_event");
     let ok = Metric::thousands("OK p50, ms", "latencies.ok.p50_us");
     let written = Metric::millions("written, MB", "relay.written_bytes");
     Ok(vec![
         rows.only_cases(&passes).compare(&[RATE, cpu, ok])?,
-        rows.only_cases(&passes[..3]).compare(&[MEMORY, written])?,
+        rows.only_cases(&passes[..2]).compare(&[MEMORY, written])?,
     ])
 }
 
@@ -57,6 +70,11 @@ pub(super) fn mirroring(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
     let mut paged = sync_pairs_table(&Rows::of(run, "sync-paged"), "`REQ`", &SYNC_METRICS)?;
     table.lines.extend(paged.lines.drain(1..));
     Ok(vec![table])
+}
+
+pub(super) fn first_copy(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
+    let rows = Rows::of(run, FIRST_COPY_SCENARIO);
+    Ok(vec![sync_pairs_table(&rows, "default", &UNTIL_IDLE_METRICS)?])
 }
 
 pub(super) fn upload(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
@@ -91,12 +109,11 @@ fn reconcile_table(rows: &Rows<'_>) -> anyhow::Result<TextTable> {
 }
 
 pub(super) fn slow_link(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let metrics = [
-        SECONDS,
-        Metric::millions("MB down", "figures.down_bytes"),
-        Metric::millions("MB up", "figures.up_bytes"),
-    ];
-    Ok(vec![sync_pairs_table(&Rows::of(run, SLOW_SYNC_SCENARIO), "NIP-77", &metrics)?])
+    Ok(vec![sync_pairs_table(&Rows::of(run, SLOW_SYNC_SCENARIO), "NIP-77", &SLOW_LINK_METRICS)?])
+}
+
+pub(super) fn slow_link_paged(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
+    Ok(vec![sync_pairs_table(&Rows::of(run, SLOW_PAGED_SCENARIO), "`REQ`", &SLOW_LINK_METRICS)?])
 }
 
 /// Builds a table with one row per source and sink pair.
