@@ -271,14 +271,19 @@ pub fn find_program(name: &str) -> Result<PathBuf, String> {
     })
 }
 
+const UNKNOWN_VERSION: &str = "unknown";
+
 /// Returns the version command's first output line. Times out in case it starts a relay instead.
 fn version(engine: &Engine, program: &Path) -> String {
+    if engine.version.is_empty() {
+        return UNKNOWN_VERSION.to_owned();
+    }
     let words = fill_words(&engine.version, &[("bin", program.to_string_lossy().into_owned())]);
     let output = Command::new("timeout").arg("5").args(words).output().ok();
     let text = output.map(|output| [output.stdout, output.stderr].concat()).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let line = text.lines().map(str::trim).find(|line| !line.is_empty());
-    line.unwrap_or("unknown").to_owned()
+    line.unwrap_or(UNKNOWN_VERSION).to_owned()
 }
 
 /// Substitutes `{name}` placeholders. Other braces are kept, as configuration syntax uses them.

@@ -149,3 +149,12 @@ fn regenerating_report_requires_custom_scenario_files() {
     assert_success(&report.arg("--scenario-file").arg(rig.path("tiny.toml")).output().unwrap());
     assert_eq!(rig.page(), page);
 }
+
+#[test]
+fn relay_without_a_version_command_has_an_unknown_version() {
+    let rig = Rig::new();
+    rig.engine("exits", "exit 7");
+    rig.scenario(30, 200, "");
+    assert_success(&rig.command(&["exits"]).output().unwrap());
+    assert_eq!(rig.results().info.engines[0].version, "unknown");
+}
