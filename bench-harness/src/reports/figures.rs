@@ -46,7 +46,7 @@ const STORE_CACHE: &str = "store-cache";
 
 const FIGURES_EXAMPLES: &str = "\
 Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, root and 50 GB of
-disk, and takes up to two hours on two cores. nosfry takes part if it is installed. The page, its raw results and the
+disk, and takes about 90 minutes on two cores. nosfry takes part if it is installed. The page, its raw results and the
 tables of README.md are replaced once every section has been measured. If a section fails, the exit code is 1.
 
 Examples:
@@ -130,7 +130,10 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
     }
     // Fails before hours of measuring if the archive is corrupt.
     let published = unpack_published()?;
-    let resume_hint = format!("run the same command with --out {}", folder.display());
+    let resume_hint = match args.from {
+        None => format!("run the same command with --out {}", folder.display()),
+        Some(_) => "run the same command again".to_owned(),
+    };
     if args.from.is_none() {
         fs::create_dir_all(folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
@@ -170,8 +173,10 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
     let is_full_run = args.from.is_none() && named_sections(args).is_empty();
     ensure!(
         !is_full_run || failed.is_empty(),
-        "the page is unchanged. To repeat {}, {resume_hint}",
-        failed.join(", ")
+        "the page is unchanged. To repeat {}, {resume_hint}\n\
+         To publish only the other sections, use --from {}",
+        failed.join(", "),
+        folder.display()
     );
     if failed.len() < sections.len() {
         write(args, published.path())?;
