@@ -8,6 +8,7 @@
 //! | in the archive | contents |
 //! |---|---|
 //! | `store/` | the directory of a relay that was killed, so its newest events are not in the index on disk |
+//! | `copies/`, `restored/` | if the release has `restore`: a scheduled backup of that store, and a store restored from it |
 //! | `sent.ndjson` | all events that the relay was given |
 //! | `exported.ndjson`, `archived.ndjson` | what the release itself exports from that store |
 
@@ -104,6 +105,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     let archived = has_archive.then(|| dir.ok("export --archived --db store").stdout);
     dir.write("archived.ndjson", archived.unwrap_or_default());
     dir.ok("check --db store");
+    if dir.run("restore --help").code == 0 {
+        dir.ok("backup copies --keep 1 --db store");
+        dir.ok("restore copies --db restored");
+        // The status names the backup directory, which is a path on this machine.
+        fs::remove_dir_all(dir.path("store/backup-status"))?;
+    }
     pack(&dir, File::create(out)?)
 }
 
@@ -173,12 +180,16 @@ fn removal_requests(factory: &mut Factory, earlier: &[Value]) -> Vec<Value> {
 
 fn pack(dir: &TestDir, out: File) -> Result<(), Box<dyn Error>> {
     for of_a_process in ["lock.mdb", "zeolite.lock", "control.sock"] {
-        let _it_may_be_missing = fs::remove_file(dir.path("store").join(of_a_process));
+        for store in ["store", "restored"] {
+            let _it_may_be_missing = fs::remove_file(dir.path(store).join(of_a_process));
+        }
     }
     let mut archive = tar::Builder::new(zstd::Encoder::new(out, 19)?);
     archive.mode(tar::HeaderMode::Deterministic);
     archive.sparse(false);
-    archive.append_dir_all("store", dir.path("store"))?;
+    for name in ["store", "copies", "restored"].into_iter().filter(|name| dir.path(name).exists()) {
+        archive.append_dir_all(name, dir.path(name))?;
+    }
     for name in ["sent.ndjson", "exported.ndjson", "archived.ndjson"] {
         archive.append_path_with_name(dir.path(name), name)?;
     }
