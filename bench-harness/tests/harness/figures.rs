@@ -185,11 +185,12 @@ fn reconciliation_table_has_both_sizes() {
 #[test]
 fn fan_out_shows_cpu_time_per_event_beside_the_floor() {
     let mut rows = Vec::new();
-    for scenario in ["fanout-scaling", "fanout-broadcast"] {
+    let runs = [("fanout-scaling", 100), ("fanout-scaling", 200), ("fanout-broadcast", 100)];
+    for (scenario, subscribers) in runs {
         for (engine, us) in [("zeolite", 200), ("strfry", 600), ("null-server", 50)] {
             let times = json!({"mean_us": us, "p50_us": us, "p99_us": us, "p999_us": us});
-            let mut row = sync_row(scenario, "n=100", engine, 0, 1.0);
-            row["report"]["params"] = json!({"subscribers": 100, "rate_per_s": 500});
+            let mut row = sync_row(scenario, &format!("n={subscribers}"), engine, 0, 1.0);
+            row["report"]["params"] = json!({"subscribers": subscribers, "rate_per_s": 500});
             row["report"]["latencies"] = json!({"delivery": times, "last": times});
             row["report"]["relay"] = json!({"cpu_us_per_event": us});
             rows.push(row);

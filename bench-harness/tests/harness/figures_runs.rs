@@ -112,7 +112,7 @@ fn resumed_run_publishes_a_finished_section_without_measuring_it_again() {
     write_earlier_run(&rig.path("out/apps"), |_| {});
     fs::create_dir(rig.path("out/store-cache")).unwrap();
     assert_success(&measure(&rig, &["--only", "apps"]));
-    let page = fs::read_to_string(rig.path("docs/README.md")).unwrap();
+    let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
     assert!(page.contains("| lower | 10.0 | 100 | 84.9 | 8.49 | 1 |"), "{page}");
     assert!(!rig.path("out/store-cache").exists());
 }
@@ -175,7 +175,7 @@ fn full_run_writes_the_page_only_once_every_section_has_passed() {
     fs::remove_dir_all(rig.path("out/observers")).unwrap();
     fs::rename(rig.path("observers"), rig.path("out/observers")).unwrap();
     assert_success(&measure(&rig, &[]));
-    let page = fs::read_to_string(rig.path("docs/README.md")).unwrap();
+    let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
     assert_eq!(page.matches(" at commit ").count(), 1, "{page}");
     assert_eq!(page.lines().count(), PAGE.lines().count());
 }

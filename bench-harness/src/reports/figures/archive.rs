@@ -9,9 +9,6 @@ use tempfile::TempDir;
 /// The archive's name, next to the page.
 pub(super) const FILE_NAME: &str = "rows.tar.zst";
 
-/// The archive is written once per run, and stays in the Git history.
-const ZSTD_LEVEL: i32 = 19;
-
 /// Extracts `archive` into a temporary directory.
 pub(super) fn unpack(archive: &Path) -> anyhow::Result<TempDir> {
     let folder = tempfile::tempdir()?;
@@ -33,7 +30,8 @@ pub(super) fn pack(folder: &Path) -> anyhow::Result<Vec<u8>> {
         }
     }
     files.sort();
-    let mut builder = tar::Builder::new(zstd::Encoder::new(Vec::new(), ZSTD_LEVEL)?);
+    let encoder = zstd::Encoder::new(Vec::new(), zstd::DEFAULT_COMPRESSION_LEVEL)?;
+    let mut builder = tar::Builder::new(encoder);
     builder.mode(tar::HeaderMode::Deterministic);
     for file in files {
         builder.append_path_with_name(&file, file.strip_prefix(folder)?)?;
