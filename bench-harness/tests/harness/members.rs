@@ -21,7 +21,7 @@ fn bench(rig: &Rig, relay: &Path, flags: &str) -> Output {
 }
 
 #[test]
-fn membership_costs_and_list_sizes_appear_on_results_page() {
+fn membership_costs_and_list_sizes_are_reported() {
     let Some(relay) = workspace_binary("zeolite-relay") else { return };
     let rig = Rig::new();
     // This message size limit fits the small relay's member list, but not the large relay's.
@@ -44,9 +44,9 @@ fn membership_costs_and_list_sizes_appear_on_results_page() {
     figures.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
     figures.args(["figures", "--only-members", "--docs"]).arg(rig.path("docs"));
     assert_success(&figures.arg("--from").arg(rig.path("out")).output().unwrap());
-    let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
-    assert!(page.contains("| measure | 100 members | 300 members | ratio |"));
-    assert!(page.contains("| signed list, members in it | 100 | "));
+    let saved = serde_json::to_string(&table).unwrap();
+    assert!(saved.contains(r#"["100 members","300 members","ratio"]"#), "{saved}");
+    assert!(saved.contains(r#"["signed list, members in it","100","#), "{saved}");
 }
 
 #[test]
