@@ -272,6 +272,12 @@ impl Scenario {
         set == ALL || set == self.name || self.sets.iter().any(|own| own == set)
     }
 
+    /// Whether the relay runs under a memory limit, which takes a cgroup.
+    pub(crate) fn needs_cgroup(&self) -> bool {
+        let limit = self.corpus.as_ref().and_then(|choice| choice.memory_percent);
+        limit.is_some() || self.name == GROWTH_SCENARIO
+    }
+
     pub fn runs_in(&self, set: &str) -> impl Iterator<Item = &Run> {
         let is_short = set == SHORT;
         self.run.iter().filter(move |run| run.short.is_none_or(|short| short == is_short))

@@ -122,13 +122,12 @@ fn plan<'a>(
     asked: &SyncSetup,
 ) -> (Vec<Measurement<'a>>, Vec<Skipped>) {
     let (mut measurements, mut unsupported) = (Vec::new(), Vec::new());
-    let cgroup_error = MemoryLimit::new(1 << 30).err().map(|error| format!("{error:#}"));
+    let cgroup_error = MemoryLimit::probe().err().map(|error| format!("{error:#}"));
     let rounds_of = |scenario: &Scenario| rounds.unwrap_or(scenario.rounds);
     for round in 0..scenarios.iter().map(rounds_of).max().unwrap_or(0) {
         for scenario in scenarios.iter().filter(|scenario| round < rounds_of(scenario)) {
             let Some(set) = names.iter().find(|name| scenario.is_in(name)) else { continue };
             let limit = scenario.corpus.as_ref().and_then(|choice| choice.memory_percent);
-            let is_limited = limit.is_some() || scenario.name == GROWTH_SCENARIO;
             let mut skip = |relays: &str, reason: &str| {
                 if round == 0 {
                     let name = format!("{} of {relays}", scenario.name);
@@ -139,7 +138,7 @@ fn plan<'a>(
             for engine in engines {
                 match (engine.engine.why_unsupported(scenario), &cgroup_error) {
                     (Some(reason), _) => skip(engine.name(), &format!("unsupported: {reason}")),
-                    (None, Some(reason)) if is_limited => skip(engine.name(), reason),
+                    (None, Some(reason)) if scenario.needs_cgroup() => skip(engine.name(), reason),
                     _ => supported.push(engine),
                 }
             }

@@ -22,7 +22,9 @@ mod subscribers;
 mod tables;
 mod writes;
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -36,7 +38,7 @@ use self::tables::RELAYS;
 use crate::data::results::out_dir_or_default;
 use crate::testbed::args::{CommonArgs, defaults, parse_events};
 use crate::testbed::engine::{self, STRFRY, ZEOLITE};
-use crate::testbed::process::{INTERRUPTED, Launcher};
+use crate::testbed::process::{INTERRUPTED, Launcher, MemoryLimit};
 
 const DOCS: &str = "docs/benchmarks";
 const README: &str = "README.md";
@@ -138,6 +140,7 @@ pub fn run(args: &FiguresArgs) -> anyhow::Result<ExitCode> {
         fs::create_dir_all(folder)
             .with_context(|| format!("cannot create {}", folder.display()))?;
         check_resumable(folder, &sections)?;
+        warn_without_cgroups(folder, &sections);
         eprintln!("To resume after an interruption, {resume_hint}");
     }
 
@@ -212,6 +215,21 @@ fn check_resumable(folder: &Path, sections: &[&Section]) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The sections that need a cgroup run last, so they would otherwise fail an hour into the run.
+fn warn_without_cgroups(folder: &Path, sections: &[&Section]) {
+    let pending = sections.iter().filter(|it| it.needs_cgroup() && !it.is_done(folder));
+    let names: Vec<&str> = pending.map(|section| section.name).collect();
+    if !names.is_empty()
+        && let Err(error) = MemoryLimit::probe()
+    {
+        eprintln!(
+            "Warning: {} cannot be measured without a memory limit: {error:#}. \
+             Run this as root, or choose other sections with --only.",
+            names.join(", ")
+        );
+    }
+}
+
 /// Returns the `--only` sections in order.
 fn named_sections(args: &FiguresArgs) -> Vec<&'static Section> {
     let mut names: Vec<&str> = args.only.iter().map(String::as_str).collect();
@@ -246,16 +264,32 @@ fn write(args: &FiguresArgs, results: &Path) -> anyhow::Result<()> {
     let page = sections::render_page(results)?;
     let docs = args.docs.as_deref().unwrap_or(Path::new(DOCS));
     fs::create_dir_all(docs).with_context(|| format!("cannot create {}", docs.display()))?;
+    // The archive goes first, since `--from` can regenerate everything else from it.
+    replace_file(&docs.join(archive::FILE_NAME), &archive::pack(results)?)?;
     for (name, svg) in &page.charts {
-        fs::write(docs.join(name), svg).with_context(|| format!("cannot write {name}"))?;
+        replace_file(&docs.join(name), svg.as_bytes())?;
     }
-    fs::write(docs.join(archive::FILE_NAME), archive::pack(results)?)
-        .context("cannot write the raw results")?;
-    fs::write(docs.join(README), &page.text).context("cannot write the page")?;
+    replace_file(&docs.join(README), page.text.as_bytes())?;
     println!("Page: {}", docs.join(README).display());
     if args.docs.is_none() {
-        fs::write(README, readme::refresh(&fs::read_to_string(README)?, &page.text))?;
+        let readme = readme::refresh(&fs::read_to_string(README)?, &page.text);
+        replace_file(Path::new(README), readme.as_bytes())?;
         println!("Updated the tables in {README}.");
     }
+    Ok(())
+}
+
+/// Writes `path` atomically, so that a kill or a full disk leaves its previous content.
+fn replace_file(path: &Path, content: &[u8]) -> anyhow::Result<()> {
+    let unwritable = || format!("cannot write {}", path.display());
+    let directory = path.parent().with_context(unwritable)?;
+    // Temporary files are private by default. This mode leaves the decision to the umask.
+    let mut draft = tempfile::Builder::new()
+        .permissions(Permissions::from_mode(0o666))
+        .tempfile_in(directory)
+        .with_context(unwritable)?;
+    draft.write_all(content).with_context(unwritable)?;
+    draft.as_file().sync_all().with_context(unwritable)?;
+    draft.persist(path).with_context(unwritable)?;
     Ok(())
 }

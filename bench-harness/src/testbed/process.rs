@@ -403,6 +403,11 @@ impl MemoryLimit {
         Ok(group)
     }
 
+    /// Checks that this process may create a cgroup.
+    pub(crate) fn probe() -> anyhow::Result<()> {
+        Self::new(1 << 30).map(drop)
+    }
+
     /// Path of `cgroup.procs`. A process joins the cgroup by writing 0 to it.
     pub fn members(&self) -> PathBuf {
         self.0.join("cgroup.procs")

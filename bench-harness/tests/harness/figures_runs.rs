@@ -3,9 +3,11 @@
 
 use std::fs::{self, File};
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use zeolite_bench::process::MemoryLimit;
 use zeolite_bench::results::{Machine, Results, RunInfo};
 
 use crate::figures::{ARCHIVE, PAGE, README, identity, root, write_apps_results};
@@ -31,6 +33,29 @@ fn raw_results_regenerate_the_page_its_charts_and_the_readme() {
             [rig.path(name), root().join(name)].map(|path| fs::read_to_string(path).unwrap());
         assert!(new == committed, "{name} differs: run `just figures --from {ARCHIVE}`");
     }
+}
+
+/// A file that is overwritten in place would be left truncated by a kill or a full disk.
+#[test]
+fn published_files_are_replaced_rather_than_overwritten_in_place() {
+    let rig = Rig::new();
+    fs::create_dir_all(rig.path("docs/benchmarks")).unwrap();
+    fs::copy(root().join(ARCHIVE), rig.path(ARCHIVE)).unwrap();
+    let texts = ["README.md", "docs/benchmarks/README.md", "docs/benchmarks/sync.svg"];
+    for name in texts {
+        fs::write(rig.path(name), README).unwrap();
+    }
+    let files = texts.into_iter().chain([ARCHIVE]).map(|name| rig.path(name));
+    let opened: Vec<_> = files.map(|path| (File::open(&path).unwrap(), path)).collect();
+    let mut figures = Command::new(BENCH);
+    figures.current_dir(rig.path("")).args(["figures", "--from", ARCHIVE]);
+    assert_success(&figures.output().unwrap());
+    for (old, path) in opened {
+        let (old, new) = (old.metadata().unwrap(), fs::metadata(&path).unwrap());
+        assert_ne!(old.ino(), new.ino(), "{}", path.display());
+    }
+    let plain = File::create(rig.path("plain")).unwrap().metadata().unwrap();
+    assert_eq!(fs::metadata(rig.path("README.md")).unwrap().mode(), plain.mode());
 }
 
 #[test]
@@ -145,6 +170,20 @@ fn run_is_not_resumed_with_another_commit_machine_or_relay() {
         assert!(stderr(&output).contains("cannot resume"), "{output:?}");
         assert!(!rig.path("out/churn").exists() && !rig.path("docs").exists());
     }
+}
+
+/// `just test-minimal` covers the case without permission.
+#[test]
+fn run_warns_before_its_first_section_only_if_it_cannot_create_the_cgroups_it_needs() {
+    let rig = Rig::new();
+    write_earlier_run(&rig.path("out/apps"), |_| {});
+    let warning = "cannot be measured without a memory limit";
+    assert!(!stderr(&measure(&rig, &["--only", "apps"])).contains(warning));
+
+    let log = stderr(&measure(&rig, &["--only", "apps,disk-apps,disk,growth"]));
+    let (start, _) = log.split_once("Section 1 of 4").unwrap();
+    let is_warned = start.contains(&format!("disk-apps, disk, growth {warning}"));
+    assert_eq!(is_warned, MemoryLimit::new(1 << 30).is_err(), "{log}");
 }
 
 /// Fills `out` with the published results, as if [`measure`] had just produced them.

@@ -10,6 +10,7 @@ use super::page::{self, MakeTables, RenderedSection, TEMPLATE};
 use super::provenance::{self, Provenance};
 use super::{headlines, larger_than_ram, microbenchmarks, plan, queries, subscribers, writes};
 use crate::data::results::{Folder, Record, Results, utc_timestamp};
+use crate::data::scenario::Scenario;
 use crate::data::table::Table;
 use crate::measurements::{collect, members};
 use crate::reports::result_groups::distinct;
@@ -92,14 +93,22 @@ impl Section {
         matches!(self.source, Scenarios(..) | ReportOnly | Collecting)
     }
 
-    /// Measures the section, unless `folder` already has its results and they passed.
+    pub(super) fn needs_cgroup(&self) -> bool {
+        plan::scenarios(self.name).is_ok_and(|all| all.iter().any(Scenario::needs_cgroup))
+    }
+
+    /// Whether `folder` has the section's results, and they passed.
+    pub(super) fn is_done(&self, folder: &Path) -> bool {
+        matches!(self.render(folder), Ok(Some(_)))
+    }
+
     pub(super) fn measure_unless_done(
         &self,
         folder: &Path,
         events: Option<u64>,
         common: &CommonArgs,
     ) -> anyhow::Result<()> {
-        if let Ok(Some(_)) = self.render(folder) {
+        if self.is_done(folder) {
             eprintln!("It is already in {}.", folder.display());
             return Ok(());
         }
