@@ -1,5 +1,10 @@
 //! The machine's memory and retry limits.
 
+use std::time::Duration;
+
+/// The allowed skew between an event's `created_at` and its arrival at the relay.
+pub(super) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+
 /// Maximum cached ids of permanently rejected events; the oldest are evicted. 1 Mi entries of 18 B,
 /// in tables that double at 7/8 load, stay under 64 MB.
 pub(super) const REJECTED_IDS_MAX: usize = 1 << 20;

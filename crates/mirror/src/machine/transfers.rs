@@ -340,6 +340,11 @@ impl Transfers {
                 }
                 (&mut counts.invalid, Some(Mark::Blocked))
             }
+            // The rejections of an `--into` relay all arrive as `Blocked`, whatever their reason.
+            Outcome::Blocked(_) if !self.has_store && rejected.is_early(wall) => {
+                self.has_invalid = true;
+                (&mut counts.blocked, Some(Mark::Skipped))
+            }
             Outcome::Blocked(_) if is_rate_limited(outcome) => {
                 (&mut counts.blocked, Some(Mark::Skipped))
             }

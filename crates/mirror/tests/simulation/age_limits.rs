@@ -1,9 +1,9 @@
-//! Uploads of an archive whose older part the relay rejects.
+//! Uploads of events that the relay rejects as too old or too new.
 
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
-use zeolite_mirror::{Direction, End, Settings, Side};
+use zeolite_mirror::{Direction, End, Machine, Settings, Side};
 use zeolite_proto::{Event, Filter};
 use zeolite_testkit::{TestRng, for_seeds};
 
@@ -102,6 +102,39 @@ fn relaxed_age_limit_is_noticed_in_the_next_catch_up() {
         }
         simulator.run(HOUR * 3 / 2);
         assert_eq!(simulator.upstream.store.query(&Filter::new()).len() as u64, relaxed);
+    });
+}
+
+/// The sample of rejected events cannot show this, since it prefers the newer rejections.
+#[test]
+fn event_from_the_future_is_uploaded_once_its_time_has_come() {
+    let unwanted = history(300, 1, &[1]);
+    let early = note(START_TIME + 3 * 3_600, 1);
+    for_seeds(16, |rng| {
+        let base =
+            if rng.random() { Behaviour::default() } else { Behaviour::without_negentropy() };
+        let (once, is_into) = (rng.random(), rng.random());
+        let events = [&unwanted[..], std::slice::from_ref(&early)].concat();
+        let behaviour = Behaviour { refused: ids(&events), ..base };
+        let mut simulator = if is_into {
+            let settings = Settings { once, ..Settings::default() };
+            let mut pair =
+                Simulator::between_relays(settings, [Behaviour::default(), behaviour], rng);
+            pair.make_machine = Machine::between_relays;
+            events.iter().for_each(|event| _ = pair.upstream.store.publish(event));
+            pair
+        } else {
+            upload(once, behaviour, &events, rng)
+        };
+        simulator.run(3 * HOUR - SECOND);
+        let relay = simulator.into.as_mut().unwrap_or(&mut simulator.upstream);
+        relay.behaviour.refused.remove(&early.id());
+        if once {
+            simulator.restart(simulator.machine.settings().clone(), 3 * HOUR);
+        }
+        simulator.run(5 * HOUR);
+        let relay = simulator.into.as_ref().unwrap_or(&simulator.upstream);
+        assert_eq!(relay.store.query(&Filter::new()).len(), 1, "once: {once}, into: {is_into}");
     });
 }
 

@@ -13,7 +13,7 @@ use zeolite_client::{
 use zeolite_proto::{Event, Filter, Timestamp};
 
 use super::probe::{ensure_condition, far_exceeds_limit};
-use crate::machine::limits::FILTERS_MAX;
+use crate::machine::limits::{CLOCK_SKEW_MAX, FILTERS_MAX};
 use crate::machine::plan::scope::{is_gift_wraps, private_part};
 
 /// Subscription slots reserved for the catch-up.
@@ -27,9 +27,6 @@ const STORED_EVENTS_MAX: usize = 2000;
 
 /// Don't switch to `since` for fewer unwanted stored events than this: it misses backdated ones.
 const STORED_EVENTS_TOLERATED: usize = 100;
-
-/// The allowed skew between an event's `created_at` and its arrival at the relay.
-const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 enum State {

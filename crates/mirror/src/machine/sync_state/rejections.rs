@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use zeolite_proto::{Event, EventId, Kind, Timestamp};
 
+use super::coverage::FULL_RESCAN_PERIOD_S;
+use crate::machine::limits::CLOCK_SKEW_MAX;
 use crate::machine::plan::filter_people::short_hash;
 use crate::machine::results::verdict::{
     Evidence, LOCAL_REJECTIONS, Observation, UPLOAD_REJECTIONS,
@@ -41,6 +43,12 @@ impl Rejected {
     /// For an event that is not at hand. It counts as very old.
     pub(in crate::machine) fn of_id(id: EventId) -> Self {
         Self { id, kind: Kind(0), created_at: 0 }
+    }
+
+    /// Whether the event is dated in the near future, so that a relay may accept it later.
+    pub(in crate::machine) fn is_early(&self, wall: Timestamp) -> bool {
+        let ahead_s = self.created_at.saturating_sub(wall.0);
+        (CLOCK_SKEW_MAX.as_secs()..FULL_RESCAN_PERIOD_S).contains(&ahead_s)
     }
 }
 
