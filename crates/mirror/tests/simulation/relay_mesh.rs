@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use zeolite_mirror::{Direction, Mode, Phase, Settings};
 use zeolite_proto::{Event, EventId, Filter, Outcome};
-use zeolite_testkit::{Factory, TestRng, for_seeds};
+use zeolite_testkit::{Factory, TestRng, for_seeds_including};
 
 use crate::local_side::is_protected;
 use crate::simulator::{START_TIME, Simulator};
@@ -135,7 +135,8 @@ fn shareable_ids(store: &Store) -> BTreeSet<EventId> {
 /// stores and disconnects, in any order at any node.
 #[test]
 fn stores_that_mirror_each_other_become_equal() {
-    for_seeds(40, |rng| {
+    let regressions = [50_401_682, 284_251_127, 727_554_561, 1_920_508_952, 3_324_664_518];
+    for_seeds_including(&regressions, 40, |rng| {
         let nodes = rng.random_range(2..5);
         let mut ends = Vec::new();
         for here in 1..nodes {
