@@ -151,7 +151,19 @@ fn two_way_mirror_uploads_events_that_its_store_holds_but_would_not_accept() {
 #[test]
 fn relay_with_less_history_is_sent_little_until_its_limit_is_lifted() {
     let events = archive();
-    for_seeds_including(&[1_786_900_584, 2_209_799_739, 3_546_654_692], 12, |rng| {
+    let regressions = [
+        264_814_301,
+        799_016_856,
+        1_074_148_434,
+        1_786_900_584,
+        2_209_799_739,
+        2_594_238_312,
+        2_657_527_663,
+        3_413_672_347,
+        3_546_654_692,
+        4_018_973_301,
+    ];
+    for_seeds_including(&regressions, 12, |rng| {
         let has_age_limit = rng.random();
         let age_max_s =
             if has_age_limit { rng.random_range(1..KEPT_DAYS_MAX) * DAY_S } else { u64::MAX };
