@@ -42,6 +42,8 @@ pub(super) enum DestinationEvent {
     /// The relay rejected an event. Holds the label under which it is counted.
     Refusal(&'static str),
     Observed(Observation),
+    /// The relay has rejected this event, perhaps not for the first time.
+    Rejected(EventId, Observation),
     /// The relay lists this event but does not serve it.
     Withheld(EventId),
     /// The relay may have events that the latest comparison did not see.
@@ -319,7 +321,7 @@ impl DestinationRelay {
             UploadOutcome::Duplicate => Outcome::Duplicate,
             UploadOutcome::Superseded => Outcome::Superseded,
             UploadOutcome::Protected => {
-                self.events.push_back(DestinationEvent::Observed(Observation::Protected));
+                self.events.push_back(DestinationEvent::Rejected(id, Observation::Protected));
                 blocked()
             }
             UploadOutcome::Refused(ref text) => Outcome::Blocked(Reason::blocked(text.clone())),
@@ -330,7 +332,10 @@ impl DestinationRelay {
             }
             UploadOutcome::Barred(_) | UploadOutcome::Unread => Outcome::Failed,
         };
-        self.events.extend(Observation::of_upload(id, fate).map(DestinationEvent::Observed));
+        self.events.extend(Observation::of_upload(id, fate).map(|observation| match outcome {
+            Outcome::Blocked(_) => DestinationEvent::Rejected(id, observation),
+            _ => DestinationEvent::Observed(observation),
+        }));
         self.outcomes.push((id, outcome));
     }
 }

@@ -184,7 +184,8 @@ impl Transfers {
 
     /// Whether some transfers failed and must be retried in the next catch-up.
     pub(super) fn has_pending_retries(&self) -> bool {
-        self.has_invalid || self.auth_rejections.is_some() || self.ledger.count(Mark::Failed) > 0
+        let uploads = self.ledger.count(Mark::Failed) + self.ledger.count(Mark::Early);
+        self.has_invalid || self.auth_rejections.is_some() || uploads > 0
     }
 
     pub(super) fn is_withheld(&self, id: &EventId) -> bool {
@@ -342,8 +343,7 @@ impl Transfers {
             }
             // The rejections of an `--into` relay all arrive as `Blocked`, whatever their reason.
             Outcome::Blocked(_) if !self.has_store && rejected.is_early(wall) => {
-                self.has_invalid = true;
-                (&mut counts.blocked, Some(Mark::Skipped))
+                (&mut counts.blocked, Some(Mark::Early))
             }
             Outcome::Blocked(_) if is_rate_limited(outcome) => {
                 (&mut counts.blocked, Some(Mark::Skipped))

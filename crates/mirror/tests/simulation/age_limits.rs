@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
-use zeolite_mirror::{Direction, End, Machine, Settings, Side};
+use zeolite_mirror::{Cause, Direction, End, Machine, Settings, Side};
 use zeolite_proto::{Event, Filter};
 use zeolite_testkit::{TestRng, for_seeds};
 
@@ -105,36 +105,60 @@ fn relaxed_age_limit_is_noticed_in_the_next_catch_up() {
     });
 }
 
+/// A random kind of upload to a relay that rejects all of `events`.
+fn rejected_upload<'r>(events: &[Event], rng: &'r mut TestRng) -> Simulator<'r> {
+    let base = if rng.random() { Behaviour::default() } else { Behaviour::without_negentropy() };
+    let behaviour = Behaviour { refused: ids(events), ..base };
+    let (once, is_into) = (rng.random(), rng.random::<bool>());
+    if !is_into {
+        return upload(once, behaviour, events, rng);
+    }
+    let settings = Settings { once, ..Settings::default() };
+    let mut pair = Simulator::between_relays(settings, [Behaviour::default(), behaviour], rng);
+    pair.make_machine = Machine::between_relays;
+    events.iter().for_each(|event| _ = pair.upstream.store.publish(event));
+    pair
+}
+
 /// The sample of rejected events cannot show this, since it prefers the newer rejections.
 #[test]
 fn event_from_the_future_is_uploaded_once_its_time_has_come() {
-    let unwanted = history(300, 1, &[1]);
     let early = note(START_TIME + 3 * 3_600, 1);
+    let mut events = history(300, 1, &[1]);
+    events.push(early.clone());
     for_seeds(16, |rng| {
-        let base =
-            if rng.random() { Behaviour::default() } else { Behaviour::without_negentropy() };
-        let (once, is_into) = (rng.random(), rng.random());
-        let events = [&unwanted[..], std::slice::from_ref(&early)].concat();
-        let behaviour = Behaviour { refused: ids(&events), ..base };
-        let mut simulator = if is_into {
-            let settings = Settings { once, ..Settings::default() };
-            let mut pair =
-                Simulator::between_relays(settings, [Behaviour::default(), behaviour], rng);
-            pair.make_machine = Machine::between_relays;
-            events.iter().for_each(|event| _ = pair.upstream.store.publish(event));
-            pair
-        } else {
-            upload(once, behaviour, &events, rng)
-        };
+        let mut simulator = rejected_upload(&events, rng);
         simulator.run(3 * HOUR - SECOND);
         let relay = simulator.into.as_mut().unwrap_or(&mut simulator.upstream);
         relay.behaviour.refused.remove(&early.id());
-        if once {
+        if simulator.machine.settings().once {
             simulator.restart(simulator.machine.settings().clone(), 3 * HOUR);
         }
         simulator.run(5 * HOUR);
         let relay = simulator.into.as_ref().unwrap_or(&simulator.upstream);
-        assert_eq!(relay.store.query(&Filter::new()).len(), 1, "once: {once}, into: {is_into}");
+        assert_eq!(relay.store.query(&Filter::new()).len(), 1);
+    });
+}
+
+#[test]
+fn event_from_the_future_is_counted_once_and_only_until_it_is_accepted() {
+    let early = note(START_TIME + 24 * 3_600, 1);
+    let events = [early.clone(), note(START_TIME, 1), note(START_TIME, 2)];
+    for_seeds(16, |rng| {
+        let mut simulator = rejected_upload(&events, rng);
+        let rerun = |simulator: &mut Simulator<'_>, rejected: u64| {
+            if simulator.machine.settings().once {
+                simulator.restart(simulator.machine.settings().clone(), SECOND);
+            }
+            simulator.run(simulator.now() + 3 * HOUR / 2);
+            let findings = &simulator.machine.progress().findings;
+            let finding = findings.iter().find(|it| it.cause == Cause::RefusedThere);
+            assert_eq!(finding.map(|it| it.count), Some(rejected), "{findings:?}");
+        };
+        (0..3).for_each(|_| rerun(&mut simulator, 3));
+        let relay = simulator.into.as_mut().unwrap_or(&mut simulator.upstream);
+        relay.behaviour.refused.remove(&early.id());
+        rerun(&mut simulator, 2);
     });
 }
 

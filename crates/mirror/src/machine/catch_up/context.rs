@@ -54,6 +54,7 @@ impl Context<'_> {
         match mark {
             Mark::Blocked => self.evidence.forget_all(LOCAL_REJECTIONS),
             Mark::Refused => {
+                self.transfers.ledger.clear(Mark::Early);
                 self.evidence.forget_all(UPLOAD_REJECTIONS);
                 if let Some((reason, events)) = self.transfers.ledger.too_old() {
                     self.evidence.add_times(Observation::RefusedThere(reason.to_owned()), events);

@@ -92,6 +92,8 @@ impl Machine {
             self.catch_up.allow_retries(self.peer.known_mut());
             self.transfers.ledger.clear(Mark::Failed);
             self.evidence.forget(Cause::NotAccepted);
+            self.evidence.subtract(Cause::RefusedThere, self.transfers.ledger.count(Mark::Early));
+            self.transfers.ledger.clear(Mark::Early);
         }
         let wall = self.peer.wall();
         let trigger = if due == DueReason::FilterChange && self.catch_up.is_complete() {

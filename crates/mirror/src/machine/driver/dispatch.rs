@@ -163,6 +163,12 @@ impl Machine {
                 *self.transfers.counts.refused_here.entry(word).or_default() += 1;
             }
             DestinationEvent::Observed(observation) => self.evidence.add(observation),
+            DestinationEvent::Rejected(id, observation) => {
+                // A retry of a sampled event was counted when it was first rejected.
+                if !self.transfers.ledger.is_rejected_locally(&id) {
+                    self.evidence.add(observation);
+                }
+            }
             DestinationEvent::Withheld(id) => {
                 self.transfers.record_withheld_locally(&id);
                 self.evidence.add(Observation::Withheld(1));

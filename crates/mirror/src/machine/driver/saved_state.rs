@@ -6,6 +6,7 @@ use zeolite_proto::{EventId, Timestamp};
 use crate::machine::Machine;
 use crate::machine::plan::horizon::Horizon;
 use crate::machine::plan::span::Span;
+use crate::machine::results::cause::Cause;
 use crate::machine::results::verdict::UPLOAD_REJECTIONS;
 use crate::machine::sync_state::record::Record;
 use crate::machine::sync_state::rejections::SavedRejection;
@@ -45,6 +46,9 @@ impl Machine {
     /// The sync state from which a later machine can [`resume`](Self::resume).
     pub fn record(&self) -> Record {
         let is_final = |id: &EventId| self.transfers.ledger.has(id, Mark::Refused);
+        // The next run sends the early events again, and counts them if they are still rejected.
+        let mut evidence = self.evidence.clone();
+        evidence.subtract(Cause::RefusedThere, self.transfers.ledger.count(Mark::Early));
         Record {
             habits: self.peer.known().habits().clone(),
             pieces: self.coverage.chunks.clone(),
@@ -52,7 +56,7 @@ impl Machine {
             unshown_kinds: self.coverage.unshown_kinds.clone(),
             state: self.state_tracker.state(&self.transfers),
             ids: self.transfers.ledger.to_saved_lists(),
-            rejections: SavedRejection::all_of(&self.evidence),
+            rejections: SavedRejection::all_of(&evidence),
             reasons: self.transfers.with_delivery(|it| it.save(is_final)).unwrap_or_default(),
         }
     }

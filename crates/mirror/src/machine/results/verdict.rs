@@ -226,6 +226,14 @@ impl Evidence {
         self.observed.remove(&cause);
     }
 
+    /// Takes back the observations of this many events, which are going to be transferred again.
+    pub(in crate::machine) fn subtract(&mut self, cause: Cause, events: u64) {
+        match self.observed.get_mut(&cause) {
+            Some(observed) if observed.count > events => observed.count -= events,
+            _ => self.forget(cause),
+        }
+    }
+
     pub(in crate::machine) fn forget_all<const N: usize>(&mut self, causes: [Cause; N]) {
         self.observed.retain(|cause, _| !causes.contains(cause));
     }

@@ -45,6 +45,8 @@ pub(in crate::machine) enum Mark {
     Uploaded,
     /// Uploading the event has failed since the latest audit.
     Failed,
+    /// Since the latest audit, a relay has rejected the event, which is dated in the near future.
+    Early,
     /// The local store listed the event but did not return it.
     Unread,
     /// The event arrived live or was uploaded during this comparison, so the sets may not show it yet.
@@ -159,8 +161,8 @@ impl Ledger {
         self.marks[Mark::Ephemeral as usize].forget_after(EPHEMERAL_TTL, now);
     }
 
-    pub(super) fn is_rejected_locally(&self, id: &EventId) -> bool {
-        self.has(id, Mark::Outdated) || self.is_blocked(id)
+    pub(in crate::machine) fn is_rejected_locally(&self, id: &EventId) -> bool {
+        self.has(id, Mark::Outdated) || self.has(id, Mark::Early) || self.is_blocked(id)
     }
 
     pub(super) fn is_blocked(&self, id: &EventId) -> bool {
@@ -169,7 +171,7 @@ impl Ledger {
 
     /// Whether the event's absence from the upstream has a known reason.
     pub(in crate::machine) fn has_upload_verdict(&self, id: &EventId) -> bool {
-        self.is_upload_final(id) || self.has(id, Mark::Failed)
+        self.is_upload_final(id) || self.has(id, Mark::Failed) || self.has(id, Mark::Early)
     }
 
     /// Whether another upload of this event is expected to change nothing.

@@ -279,7 +279,7 @@ impl Transfers {
                 self.ledger.mark(id, Mark::Unlisted);
             }
             UploadOutcome::Protected => self.ledger.mark(id, Mark::Refused),
-            UploadOutcome::Refused(_) if sent.is_early(wall) => self.ledger.mark(id, Mark::Failed),
+            UploadOutcome::Refused(_) if sent.is_early(wall) => self.ledger.mark(id, Mark::Early),
             UploadOutcome::Refused(text) => self.record_refused(sent, text, wall),
             UploadOutcome::TooLarge { .. } => self.record_refused(sent, "too large", wall),
             UploadOutcome::Failed(_) => self.ledger.mark(id, Mark::Failed),
