@@ -146,8 +146,8 @@ const UNSUPPORTED_WORDS: &str = "\
 const INVALID_EVENT_WORDS: &str =
     "invalid delete, protected event, signature, vanished, not registered";
 
-/// How strfry, nostr-relay and khatru, zeolite and nostream, and rnostr name their age limits.
-const AGE_LIMIT_WORDS: &str = "too early, too old, in the past, must be newer than";
+/// How strfry, nostr-relay and khatru, zeolite and nostream, rnostr, and `[[kind]]` name their age limits.
+const AGE_LIMIT_WORDS: &str = "too early, too old, in the past, must be newer than, s old";
 
 /// Additional keywords that mark a `NOTICE` as an error.
 const ERROR_NOTICE_WORDS: &str = "\
@@ -244,16 +244,12 @@ pub(crate) fn is_duplicate_or_outdated(text: &str) -> bool {
         || has_keyword(lower, "previously replaced")
 }
 
-/// Whether the text of an `OK false` names an age limit that applies to all authors.
-pub(crate) fn names_age_limit(text: &str) -> bool {
-    (prefix(text) == "invalid" || text.starts_with("rejected: created_at"))
-        && has_keyword(&text.to_ascii_lowercase(), AGE_LIMIT_WORDS)
-}
-
 /// Whether the text of an `OK false` says that the event is too old, for an age limit or for zeolite's
-/// retention, which can depend on the author.
+/// retention.
 pub fn is_too_old(text: &str) -> bool {
-    names_age_limit(text) || text.starts_with("blocked: older than this relay keeps")
+    let is_invalid = prefix(text) == "invalid" || text.starts_with("rejected: created_at");
+    (is_invalid && has_keyword(&text.to_ascii_lowercase(), AGE_LIMIT_WORDS))
+        || text.starts_with("blocked: older than this relay keeps")
 }
 
 /// Whether a `NOTICE`, received instead of an auth event's `OK`, rejects the authentication.
@@ -344,18 +340,19 @@ mod tests {
     }
 
     #[test]
-    fn only_a_validation_error_names_an_age_limit_for_all_authors() {
+    fn only_a_validation_error_or_retention_means_too_old() {
         for (text, expected) in [
-            ("invalid: created_at too early", [true, true]),
-            ("invalid: created_at is too far in the past", [true, true]),
-            ("invalid: 1500000000 is too old", [true, true]),
-            ("rejected: created_at is more than 86400 seconds in the past", [true, true]),
-            ("blocked: older than this relay keeps", [false, true]),
-            ("blocked: too old, unless you pay", [false, false]),
-            ("invalid: created_at too late", [false, false]),
-            ("invalid: event expired", [false, false]),
+            ("invalid: created_at too early", true),
+            ("invalid: created_at is too far in the past", true),
+            ("invalid: 1500000000 is too old", true),
+            ("rejected: created_at is more than 86400 seconds in the past", true),
+            ("blocked: older than this relay keeps", true),
+            ("blocked: too old, unless you pay", false),
+            ("invalid: created_at too late", false),
+            ("invalid: an event of kind 7 may be 60 s old", true),
+            ("invalid: event expired", false),
         ] {
-            assert_eq!([names_age_limit(text), is_too_old(text)], expected, "{text}");
+            assert_eq!(is_too_old(text), expected, "{text}");
         }
     }
 

@@ -1,11 +1,10 @@
 //! Sending events to a relay, paced by its `OK`s.
 
-mod age_cutoffs;
 mod answers;
 mod ephemerals;
-mod host_throttle;
 mod loss_tracker;
 mod missing_ok;
+mod shared_throttle;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -13,21 +12,20 @@ mod throttle;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::Duration;
 
-use zeolite_proto::{Event, EventId, Kind, TagStr};
+use zeolite_proto::{Event, EventId, Kind, TagStr, Timestamp};
 
-use self::age_cutoffs::AgeCutoffs;
 use self::ephemerals::EphemeralSender;
-pub use self::host_throttle::clock_origin;
-use self::host_throttle::{HostThrottle, Load};
 use self::loss_tracker::LossTracker;
 pub use self::loss_tracker::SizeBound;
 use self::missing_ok::RESEND_TIMEOUT;
+pub use self::shared_throttle::clock_origin;
+use self::shared_throttle::{Load, SharedThrottle};
 use crate::address::RelayAddress;
 use crate::client::{Action, Client};
 use crate::learned_limits::Knowledge;
 use crate::limits::QUEUED_EVENTS_MAX;
 
-/// The initial in-flight window. Each `OK` grows it by one; the [`HostThrottle`] may allow fewer.
+/// The initial in-flight window. Each `OK` grows it by one; the [`SharedThrottle`] may allow fewer.
 const INITIAL_IN_FLIGHT_MAX: usize = 8;
 
 /// After a backoff this long, queued events are reloaded in case they have been deleted.
@@ -173,8 +171,11 @@ pub struct Upload {
     /// When to resend older unacknowledged events. Each `OK` postpones this.
     resend_at: Option<Duration>,
     sent_count: u64,
-    throttle: HostThrottle,
-    age_cutoffs: AgeCutoffs,
+    throttle: SharedThrottle,
+    /// For each kind, the `created_at` and message of a "too old" rejection without an event id. Older
+    /// events are not sent, since each would cost a connection.
+    age_cutoffs: HashMap<Kind, (Timestamp, String)>,
+    ignores_age_cutoffs: bool,
     reconnect_reason: Option<String>,
     loss_tracker: LossTracker,
     health: RelayHealth,
@@ -200,10 +201,16 @@ impl Upload {
         }
     }
 
-    /// Shares the slow start and the rate limit backoff with all other uploads of this process to the relay's
-    /// host. Call it before queueing events, and give the [`Client`] the time since [`clock_origin`].
+    /// Shares the slow start and the rate limit backoff with all other uploads of this process to the same
+    /// relay. Call it before queueing events, and give the [`Client`] the time since [`clock_origin`].
     pub fn share_throttle(&mut self, relay: &RelayAddress) {
-        self.throttle = HostThrottle::of(relay);
+        self.throttle = SharedThrottle::of(relay);
+    }
+
+    /// Sends every event, even if the relay is certain to reject it for its age.
+    #[doc(hidden)]
+    pub fn ignoring_age_cutoffs(self, ignores_age_cutoffs: bool) -> Self {
+        Self { ignores_age_cutoffs, ..self }
     }
 
     pub fn poll(&mut self) -> Option<UploadEvent> {
@@ -371,6 +378,7 @@ impl Upload {
     /// Clears the failure state, so that uploads to this relay are attempted again.
     pub fn renew(&mut self) {
         self.abort_outcome = None;
+        self.age_cutoffs.clear();
         self.blamed_streak = 0;
         self.notice_only_streak = 0;
     }
@@ -408,15 +416,9 @@ impl Upload {
             return;
         }
         self.is_isolating &= self.is_asking();
-        if !self.pending_ids.is_empty() {
-            self.age_cutoffs.on_busy(client.now());
-        }
         let in_flight_max = self.throttle.reserve(self.load(client), client.now());
         self.send_ready(in_flight_max, client);
         self.throttle.release(self.load(client));
-        if self.pending_ids.is_empty() {
-            self.age_cutoffs.on_idle(client.now());
-        }
         match self.throttle.pause_left(client.now()) {
             Duration::ZERO => self.prefetch(client),
             pause if pause >= RELOAD_EVENTS_AFTER => self.unload(),
@@ -449,8 +451,10 @@ impl Upload {
             && self.in_flight.len() < in_flight_max
             && let Some(pending) = self.ready.pop_front()
         {
-            if let Some(text) = self.age_cutoffs.rejection(&pending.event) {
-                self.complete_event(&pending, UploadOutcome::Refused(text.to_owned()), client);
+            if let Some((until, text)) = self.age_cutoffs.get(&pending.event.kind())
+                && pending.event.created_at() <= *until
+            {
+                self.complete_event(&pending, UploadOutcome::Refused(text.clone()), client);
                 continue;
             }
             let id = pending.event.id();

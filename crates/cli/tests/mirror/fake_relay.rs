@@ -95,6 +95,12 @@ impl FakeRelay {
         std::mem::take(&mut self.state.lock().expect("no thread failed").served)
     }
 
+    /// The size of the messages that it has received, in bytes.
+    pub(crate) fn received_bytes(&self) -> usize {
+        let state = self.state.lock().expect("no thread failed");
+        state.received.iter().map(|message| message.to_string().len()).sum()
+    }
+
     /// The number of messages with this verb that it received.
     pub(crate) fn message_count(&self, verb: &str) -> usize {
         let state = self.state.lock().expect("no thread failed");

@@ -10,44 +10,37 @@ use zeolite_testkit::{Factory, eventually, ids_of};
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::support::{BASE, Mirror, Relay, mirror_between, notes, publish};
 
-/// Like strfry, rejects events that are older than its limit.
-fn age_limited() -> FakeRelay {
-    let refuse = |event: &Value| {
-        (event["created_at"].as_u64() < Some(BASE + 1_000))
-            .then_some("invalid: created_at too early")
-    };
-    FakeRelay::start(Behaviour { refuse: Some(refuse), ..Behaviour::default() })
-}
-
 #[test]
-fn one_rejection_for_age_settles_the_older_events_of_its_kind() {
-    let events = notes(110, BASE, 1_020);
+fn age_limit_for_one_author_does_not_hold_back_the_others() {
+    let refuse = |event: &Value| (event["content"] == "0").then_some("invalid: event too old");
+    let mut factory = Factory::new(110);
+    let note = |at: u64| factory.note(at as usize % 3, BASE + at, &(at % 3).to_string());
+    let events: Vec<_> = (0..600).map(note).collect();
+    let acceptable: Vec<_> = events.iter().filter(|it| refuse(it).is_none()).cloned().collect();
     let mirror = Mirror::new();
-    mirror.0.write_lines("oldest-first", &events);
-    mirror.relay("import --db db oldest-first");
+    mirror.0.write_lines("notes", &events);
+    mirror.relay("import --db db notes");
     let source = FakeRelay::start(Behaviour::default());
     source.add_events(&events);
     for way in ["--dir up", "--into", "import --to"] {
-        let relay = age_limited();
+        let relay = FakeRelay::start(Behaviour { refuse: Some(refuse), ..Behaviour::default() });
         match way {
-            "--dir up" => assert_eq!(mirror.ok(&relay.url, "--once --dir up")["refused"], 1_000),
-            "--into" => assert_eq!(
-                mirror_between(&source.url, &relay.url, "--once").json()["blocked"],
-                1_000
-            ),
+            "--dir up" => assert_eq!(mirror.ok(&relay.url, "--once --dir up")["refused"], 200),
+            "--into" => {
+                assert_eq!(mirror_between(&source.url, &relay.url, "--once").json()["blocked"], 200)
+            }
             _ => {
-                let ran = mirror.try_relay(&format!("import --to {} oldest-first", relay.url));
-                assert!(ran.stderr.contains("1000 invalid: created_at too early"), "{ran:?}");
+                let ran = mirror.try_relay(&format!("import --to {} notes", relay.url));
+                assert!(ran.stderr.contains("200 invalid: event too old"), "{ran:?}");
             }
         }
-        assert_eq!(relay.ids(), ids_of(&events[1_000..]), "{way}");
-        assert!(relay.message_count("EVENT") < 100, "{way}: {}", relay.message_count("EVENT"));
+        assert_eq!(relay.ids(), ids_of(&acceptable), "{way}");
     }
 }
 
 /// Some relays ban an IP address at its tenth rejection in a row.
 #[test]
-fn tables_that_upload_to_one_host_share_its_rate_limit() {
+fn tables_that_upload_to_one_relay_share_its_rate_limit() {
     const ALLOWED: usize = 40;
     static RECEIVED: AtomicUsize = AtomicUsize::new(0);
     let refuse = |_: &Value| {
@@ -58,7 +51,7 @@ fn tables_that_upload_to_one_host_share_its_rate_limit() {
     let upstream = FakeRelay::start(Behaviour { refuse: Some(refuse), ..Behaviour::default() });
     let table = |kind| {
         format!(
-            "[[mirror]]\nurl = '{}/{kind}'\ndir = 'up'\nfilter = '{}'\n",
+            "[[mirror]]\nurl = '{}/?table={kind}'\ndir = 'up'\nfilter = '{}'\n",
             upstream.url,
             json!({"kinds": [kind]})
         )

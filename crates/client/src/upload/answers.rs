@@ -7,7 +7,7 @@ use zeolite_proto::{EventId, FromRelay, KindClass};
 use super::missing_ok::RESEND_TIMEOUT;
 use super::{PendingEvent, RelayHealth, Upload, UploadEvent, UploadOutcome};
 use crate::client::{Asker, Client, Ending};
-use crate::refusal::{Refusal, Refused, is_duplicate_or_outdated, names_age_limit, prefix};
+use crate::refusal::{Refusal, Refused, is_duplicate_or_outdated, is_too_old, prefix};
 
 /// Rate-limited uploads are retried for this many times longer than requests. That is 80 minutes by
 /// default, because the haven relay refills its quota once an hour.
@@ -101,14 +101,11 @@ impl Upload {
         if refused.kind == Refusal::RateLimited {
             return self.on_rate_limited(pending, refused, client);
         }
-        if names_age_limit(&refused.text) && self.age_cutoffs.raise(&pending.event, &refused.text) {
-            // Try this kind newest first, so that its next rejection settles all the rest.
-            let kind = pending.event.kind();
-            self.ready.make_contiguous().sort_by_key(
-                |PendingEvent { event, is_backlog, .. }| {
-                    (*is_backlog, Reverse((event.kind() == kind).then(|| event.created_at())))
-                },
-            );
+        let is_newer = |other: &PendingEvent| other.event.created_at() > pending.event.created_at();
+        if is_too_old(&refused.text) && self.ready.back().is_some_and(is_newer) {
+            // A file may be sorted oldest first, but only accepted events end the slow start.
+            let ready = self.ready.make_contiguous();
+            ready.sort_by_key(|other| (other.is_backlog, Reverse(other.event.created_at())));
         }
         if refused.kind == Refusal::Failed
             && pending.accepted_at_last_failure != Some(self.accepted_count)

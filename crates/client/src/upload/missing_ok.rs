@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::host_throttle::Load;
 use super::loss_tracker::DropCause;
+use super::shared_throttle::Load;
 use super::{PendingEvent, RelayHealth, Upload, UploadEvent, UploadOutcome};
 use crate::client::{Client, Complaint};
 use crate::refusal::{Refusal, Refused};
@@ -55,6 +55,9 @@ impl Upload {
             return;
         };
         if self.in_flight.len() == 1 && !self.ephemerals.has_in_flight() {
+            if text.ends_with("is too old") && !self.ignores_age_cutoffs {
+                self.age_cutoffs.insert(event.kind(), (event.created_at(), text.to_owned()));
+            }
             self.take_answer(&event.id(), false, text, client);
         }
         let mut unanswered = self.take_in_flight(Duration::MAX);

@@ -178,11 +178,10 @@ fn upload_that_starts_with_old_events_is_not_banned() {
 
 /// Uploads to one relay, of which each has this many events. The first fixture's bucket applies to all.
 fn sharing(host: &str, quota: u32, counts: &[u32]) -> Vec<Fixture> {
-    let fixture = |(path, count): (usize, &u32)| {
+    let fixture = |(at, count): (usize, &u32)| {
         let mut fixture = Fixture::new(quota);
-        fixture
-            .upload
-            .share_throttle(&RelayAddress::parse(&format!("wss://{host}/{path}")).unwrap());
+        let url = format!("wss://{host}{}", ["", "/", ":443", "/?token=a"][at % 4]);
+        fixture.upload.share_throttle(&RelayAddress::parse(&url).unwrap());
         fixture.push(*count);
         fixture
     };
@@ -203,7 +202,7 @@ fn shared_round_trip(fixtures: &mut [Fixture]) {
 }
 
 #[test]
-fn uploads_to_one_host_use_its_quota_without_ten_consecutive_rejections() {
+fn uploads_to_one_relay_use_its_quota_without_ten_consecutive_rejections() {
     for quota in [1, 8, 13, 30, 100] {
         for uploads in [2, 3, 12] {
             let mut fixtures = sharing("quota.example", quota, &vec![quota; uploads]);
@@ -218,6 +217,19 @@ fn uploads_to_one_host_use_its_quota_without_ten_consecutive_rejections() {
                 fixtures.iter().all(|fixture| fixture.upload.accepted_count == u64::from(quota))
             );
         }
+    }
+}
+
+#[test]
+fn responses_of_another_relay_on_the_host_do_not_reset_the_backoff() {
+    for other in ["two.example/free", "two.example:444"] {
+        let mut strict = sharing("two.example", 8, &[40]);
+        let mut free = sharing(other, u32::MAX, &[2_000]);
+        while !strict[0].upload.pending_ids.is_empty() {
+            shared_round_trip(&mut strict);
+            shared_round_trip(&mut free);
+        }
+        assert_eq!((strict[0].upload.accepted_count, free[0].upload.accepted_count), (40, 2_000));
     }
 }
 

@@ -1,7 +1,7 @@
-//! Shares one [`Throttle`] among all uploads of this process to a host, because relays limit and ban by IP
-//! address.
+//! Shares one [`Throttle`] among all uploads of this process to a relay, because relays limit and ban by IP
+//! address. Another relay on the same host gets its own, or its `OK`s would reset this one's backoff.
 //!
-//! The uploads share the host's pauses and its window of events in flight. When the window is full, they take
+//! The uploads share the relay's pauses and its window of events in flight. When the window is full, they take
 //! turns: a free slot is held for the upload that has waited longest. They run in different tasks, so a waiting
 //! upload polls.
 
@@ -10,10 +10,10 @@ use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use zeolite_proto::relay_url_without_query;
 
 use super::throttle::Throttle;
 use crate::address::RelayAddress;
-use crate::guard::host_key;
 
 /// How often a waiting upload looks for a free slot.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -51,13 +51,13 @@ struct Member {
 }
 
 #[derive(Debug, Default)]
-struct Host {
+struct Relay {
     throttle: Throttle,
     members: BTreeMap<u64, Member>,
     last_id: u64,
 }
 
-impl Host {
+impl Relay {
     /// The slots that other uploads are using, or that are held for those ahead of this one.
     fn slots_of_others(&self, id: u64, now: Duration) -> usize {
         let place = (self.members[&id].waiting_since.unwrap_or(Duration::MAX), id);
@@ -76,10 +76,10 @@ impl Host {
     }
 }
 
-/// One upload's handle to its host's throttle. By default, it shares with no other upload.
+/// One upload's handle to its relay's throttle. By default, it shares with no other upload.
 #[derive(Debug)]
-pub(super) struct HostThrottle {
-    host: Arc<Mutex<Host>>,
+pub(super) struct SharedThrottle {
+    relay: Arc<Mutex<Relay>>,
     id: u64,
     /// The upload's own slow start. Another upload's events may be exempt from the limit that applies to these.
     slow_start: Throttle,
@@ -87,48 +87,49 @@ pub(super) struct HostThrottle {
     pub wake_at: Option<Duration>,
 }
 
-impl Default for HostThrottle {
+impl Default for SharedThrottle {
     fn default() -> Self {
         Self::join(Arc::default())
     }
 }
 
-impl HostThrottle {
-    pub(super) fn of(relay: &RelayAddress) -> Self {
-        static HOSTS: LazyLock<Mutex<HashMap<String, Weak<Mutex<Host>>>>> =
+impl SharedThrottle {
+    pub(super) fn of(address: &RelayAddress) -> Self {
+        static RELAYS: LazyLock<Mutex<HashMap<String, Weak<Mutex<Relay>>>>> =
             LazyLock::new(Mutex::default);
-        let mut hosts = lock(&HOSTS);
-        hosts.retain(|_, host| host.strong_count() > 0);
-        let entry = hosts.entry(host_key(relay)).or_default();
-        let host = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&host);
-        Self::join(host)
+        let mut relays = lock(&RELAYS);
+        relays.retain(|_, relay| relay.strong_count() > 0);
+        let entry =
+            relays.entry(relay_url_without_query(address.url()).unwrap_or_default()).or_default();
+        let relay = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&relay);
+        Self::join(relay)
     }
 
-    fn join(host: Arc<Mutex<Host>>) -> Self {
-        let mut shared = lock(&host);
+    fn join(relay: Arc<Mutex<Relay>>) -> Self {
+        let mut shared = lock(&relay);
         shared.last_id += 1;
         let id = shared.last_id;
         shared.members.insert(id, Member::default());
         drop(shared);
-        Self { host, id, slow_start: Throttle::default(), wake_at: None }
+        Self { relay, id, slow_start: Throttle::default(), wake_at: None }
     }
 
     /// Reserves slots for the ready events, and returns how many events the upload may have in flight.
     pub(super) fn reserve(&mut self, load: Load, now: Duration) -> usize {
-        let mut host = lock(&self.host);
-        let others = host.slots_of_others(self.id, now);
+        let mut relay = lock(&self.relay);
+        let others = relay.slots_of_others(self.id, now);
         if load.in_flight == 0 {
             self.slow_start.on_idle(now);
         }
         if load.in_flight + others == 0 {
-            host.throttle.on_idle(now);
+            relay.throttle.on_idle(now);
         }
-        let paused_until = Some(host.throttle.resume_at).filter(|until| now < *until);
-        let window = if paused_until.is_some() { 0 } else { host.throttle.in_flight_max() };
+        let paused_until = Some(relay.throttle.resume_at).filter(|until| now < *until);
+        let window = if paused_until.is_some() { 0 } else { relay.throttle.in_flight_max() };
         let wanted = self.slow_start.in_flight_max().min(load.in_flight + load.ready);
         let granted = wanted.min(window.saturating_sub(others)).max(load.in_flight);
-        let member = host.member(self.id);
+        let member = relay.member(self.id);
         let since = member.waiting_since.filter(|_| granted == load.in_flight).unwrap_or(now);
         member.waiting_since = (granted < wanted).then_some(since);
         member.polled_at = now;
@@ -141,66 +142,66 @@ impl HostThrottle {
         granted
     }
 
-    /// Frees the slots that the upload is not using. The host's burst ends when no upload has pending events.
+    /// Frees the slots that the upload is not using. The relay's burst ends when no upload has pending events.
     pub(super) fn release(&mut self, load: Load) {
-        let mut host = lock(&self.host);
-        let member = host.member(self.id);
+        let mut relay = lock(&self.relay);
+        let member = relay.member(self.id);
         let has_drained = load.pending == 0 && member.load.pending > 0;
         member.load = load;
         member.waiting_since.take_if(|_| load.ready == 0);
         if has_drained {
             self.slow_start.on_drained();
-            if host.members.values().all(|member| member.load.pending == 0) {
-                host.throttle.on_drained();
+            if relay.members.values().all(|member| member.load.pending == 0) {
+                relay.throttle.on_drained();
             }
         }
     }
 
     pub(super) fn on_response(&mut self, sent_at: Duration, now: Duration) {
         self.slow_start.on_response(sent_at, now);
-        lock(&self.host).throttle.on_response(sent_at, now);
+        lock(&self.relay).throttle.on_response(sent_at, now);
     }
 
     pub(super) fn on_invalid(&mut self, sent_at: Duration, now: Duration) {
         self.slow_start.on_invalid(sent_at, now);
-        lock(&self.host).throttle.on_invalid(sent_at, now);
+        lock(&self.relay).throttle.on_invalid(sent_at, now);
     }
 
-    /// Pauses all uploads to the host. Returns for how long it has accepted nothing.
+    /// Pauses all uploads to the relay. Returns for how long it has accepted nothing.
     pub(super) fn on_rate_limited(
         &mut self,
         sent_at: Duration,
         now: Duration,
         retry_delay: Option<Duration>,
     ) -> Duration {
-        let throttle = &mut lock(&self.host).throttle;
+        let throttle = &mut lock(&self.relay).throttle;
         throttle.on_rate_limited(sent_at, now, retry_delay);
         self.wake_at = Some(throttle.resume_at);
         now.saturating_sub(throttle.stalled_at)
     }
 
     pub(super) fn is_rate_limited(&self) -> bool {
-        lock(&self.host).throttle.is_rate_limited()
+        lock(&self.relay).throttle.is_rate_limited()
     }
 
     /// The remaining time of the current pause, or zero.
     pub(super) fn pause_left(&self, now: Duration) -> Duration {
-        lock(&self.host).throttle.resume_at.saturating_sub(now)
+        lock(&self.relay).throttle.resume_at.saturating_sub(now)
     }
 
     /// The estimated time to send this many events, while the other uploads take their turns.
     pub(super) fn time_for(&self, events: usize) -> Option<Duration> {
-        let host = lock(&self.host);
-        let others = host.members.iter().filter(|(id, _)| **id != self.id);
+        let relay = lock(&self.relay);
+        let others = relay.members.iter().filter(|(id, _)| **id != self.id);
         let turns: usize = others.map(|(_, member)| member.load.pending.min(events)).sum();
-        Some(host.throttle.time_per_event()?.mul_f64((events + turns) as f64))
+        Some(relay.throttle.time_per_event()?.mul_f64((events + turns) as f64))
     }
 }
 
-impl Drop for HostThrottle {
+impl Drop for SharedThrottle {
     fn drop(&mut self) {
         self.release(Load::default());
-        lock(&self.host).members.remove(&self.id);
+        lock(&self.relay).members.remove(&self.id);
     }
 }
 
