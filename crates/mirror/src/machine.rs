@@ -243,7 +243,7 @@ impl Machine {
         self.peer_of(side).has_auth_hint = true;
     }
 
-    /// Paces this side's uploads together with the process's other uploads to the same host.
+    /// Paces this side's uploads together with the process's other uploads to the same relay.
     pub(crate) fn share_upload_throttle(&mut self, side: Side, relay: &RelayAddress) {
         self.peer_of(side).upload.share_throttle(relay);
     }

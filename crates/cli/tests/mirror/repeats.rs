@@ -1,4 +1,4 @@
-//! Events that the store is known to reject are not downloaded again, however much time passes.
+//! History that is too old for the store is not downloaded again. Everything else is retried weekly.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 use zeolite_testkit::{Factory, eventually, ids_of, now};
 
 use crate::fake_relay::{Behaviour, FakeRelay};
-use crate::support::{Mirror, Relay, ids_at, publish};
+use crate::support::{Mirror, Relay, finding, ids_at, publish};
 
 const DAY_S: u64 = 86_400;
 const MONTH: &str = "[[retention]]\nage_s_max = '30d'\n";
@@ -42,9 +42,6 @@ fn let_a_week_pass(mirror: &Mirror) {
         if let Some(state) = saved.pointer_mut("/record/state") {
             state["ids_since"] = (now() - 8 * DAY_S).into();
             state["audited_at"] = (now() - 8 * DAY_S).into();
-            if let Some(at) = state["superseded_until"].as_u64() {
-                state["superseded_until"] = (at - 8 * DAY_S).into();
-            }
             fs::write(&path, saved.to_string()).expect("it is ours");
         }
     }
@@ -79,7 +76,7 @@ fn history_beyond_the_retention_is_downloaded_only_once_the_rule_is_lifted() {
 }
 
 #[test]
-fn each_kind_and_author_is_downloaded_as_far_back_as_its_rule_keeps_it() {
+fn kinds_with_a_shorter_retention_are_downloaded_once_and_counted_in_every_run() {
     let owner = Factory::new(103).pubkey(1);
     let config = format!(
         "[[retention]]\nauthors = ['{owner}']\n\
@@ -95,8 +92,42 @@ fn each_kind_and_author_is_downloaded_as_far_back_as_its_rule_keeps_it() {
     .concat();
     let upstream = upstream_with(&[&kept, &dated(0, &[7], 8..60), &dated(0, &[1], 31..60)]);
     let mirror = Mirror::new();
-    assert_eq!(sync(&mirror, &upstream.url, &config, ""), kept.len() as u64);
+    assert_eq!(sync(&mirror, &upstream.url, &config, ""), kept.len() as u64 + 81);
     assert_eq!(mirror.ids(), ids_of(&kept));
+    for _ in 0..2 {
+        let_a_week_pass(&mirror);
+        let summary = mirror.ok(&upstream.url, "--once --config a.toml");
+        assert_eq!(summary["received"], 0);
+        assert_eq!(finding(&summary, "refused_here").expect("a note")["count"], 81);
+    }
+    sync(&mirror, &upstream.url, "", "");
+    assert_eq!(mirror.ids(), upstream.ids());
+}
+
+#[test]
+fn rules_that_only_name_kinds_add_no_requests() {
+    let owner = Factory::new(103).pubkey(1);
+    let bytes_after_a_new_profile = |config: &str| {
+        let upstream = upstream_with(&[&dated(0, &[1, 7], 1..60)]);
+        let mirror = Mirror::new();
+        sync(&mirror, &upstream.url, config, "");
+        upstream.add_events(&dated(2, &[0], 400..401));
+        let before = upstream.received_bytes();
+        assert_eq!(sync(&mirror, &upstream.url, config, ""), 1, "{config}");
+        upstream.received_bytes() - before
+    };
+    let week = |kinds: &str| format!("[[retention]]\nkinds = [{kinds}]\nage_s_max = '7d'\n");
+    let without_rules = bytes_after_a_new_profile("");
+    for config in [week("7"), week("7, '9734-9735'"), week("'1-39999'")] {
+        let bytes = bytes_after_a_new_profile(&config);
+        // The ids in the messages depend on the store's contents.
+        assert!(bytes < without_rules + 2_000, "{config}: {bytes} against {without_rules}");
+    }
+    let exempt = format!("[[retention]]\nauthors = ['{owner}']\n");
+    for config in [MONTH.to_owned(), week("7") + MONTH, week("7") + &exempt + MONTH] {
+        let bytes = bytes_after_a_new_profile(&config);
+        assert!(bytes < 150_000, "{config}: {bytes}");
+    }
 }
 
 #[test]
@@ -148,41 +179,76 @@ fn evicted_history_is_downloaded_again_only_once_the_limit_is_raised() {
 }
 
 #[test]
-fn events_that_other_rules_reject_are_not_downloaded_a_week_later() {
+fn rejected_events_are_downloaded_again_a_week_later_unless_they_were_too_old() {
     let upstream = upstream_with(&[&dated(0, &[1, 7], 2..60)]);
-    for config in ["policy.kinds_denied = [7]", "limits.created_at_past_s_max = '1d'"] {
+    for (config, repeated) in [
+        ("policy.kinds_denied = [7]", 58),
+        ("limits.created_at_past_s_max = '1d'", 0),
+        ("[[kind]]\nkind = 7\nage_s_max = '1d'", 0),
+    ] {
         let mirror = Mirror::new();
         assert_eq!(sync(&mirror, &upstream.url, config, ""), 116);
-        let_a_week_pass(&mirror);
         assert_eq!(sync(&mirror, &upstream.url, config, ""), 0, "{config}");
+        let_a_week_pass(&mirror);
+        assert_eq!(sync(&mirror, &upstream.url, config, ""), repeated, "{config}");
+    }
+}
+
+/// The other author's notes are newer and far more numerous, so no sample shows the change.
+#[test]
+fn author_whom_a_plugin_admits_unannounced_arrives_within_a_week() {
+    let admitted = dated(1, &[1], 900..920);
+    let upstream = upstream_with(&[&admitted, &dated(0, &[1], 1..400)]);
+    for message in ["blocked: not a member", "invalid: created_at is too far in the past"] {
+        let mirror = Mirror::new();
+        let script = format!(
+            r#"while read -r line; do
+                 id=${{line#*'"id":"'}} action=reject
+                 read -r member < members
+                 case $line in *$member*) action=accept ;; esac
+                 printf '{{"id":"%.64s","action":"%s","msg":"{message}"}}\n' "$id" $action
+               done"#
+        );
+        mirror.0.write("policy.sh", script);
+        mirror.0.write("members", "nobody\n");
+        let config = "policy.plugin = 'sh policy.sh'";
+        sync(&mirror, &upstream.url, config, "");
+        mirror.0.write("members", Factory::new(103).pubkey(1) + "\n");
+        let_a_week_pass(&mirror);
+        sync(&mirror, &upstream.url, config, "");
+        assert_eq!(mirror.ids(), ids_of(&admitted), "{message}");
     }
 }
 
 #[test]
-fn superseded_version_is_downloaded_again_only_once_the_newer_one_has_expired() {
-    let mut factory = Factory::new(103);
-    let mut status = |author, age_s, expires_in_s: u64| {
-        let expiration = (now() + expires_in_s).to_string();
-        let draft = factory.draft(author).kind(30_315).at(now() - age_s);
-        draft.tag(&["expiration", &expiration]).build()
-    };
-    let older = [status(0, 200, 99 * DAY_S), status(1, 200, 99 * DAY_S)];
-    let (upstream, mirror) = (upstream_with(&[&older[..1]]), Mirror::new());
-    let lasting = status(0, 100, 99 * DAY_S);
-    mirror.0.write_lines("lasting", std::slice::from_ref(&lasting));
-    mirror.relay("import lasting --db db");
-    assert_eq!(sync(&mirror, &upstream.url, "", ""), 1);
-    let_a_week_pass(&mirror);
-    assert_eq!(sync(&mirror, &upstream.url, "", ""), 0);
+fn events_that_one_stricter_retention_run_removed_return_within_a_week() {
+    let events = [dated(0, &[1], 1..29), dated(0, &[0, 3], 20..21)].concat();
+    let upstream = upstream_with(&[&events]);
+    for config in [MONTH, SMALL_STORE] {
+        let mirror = Mirror::new();
+        sync(&mirror, &upstream.url, config, "");
+        mirror.0.write("b.toml", "[[retention]]\nkinds = [0, 1, 3]\nage_s_max = '36h'\n");
+        mirror.relay("retention --db db --config b.toml");
+        assert_eq!(mirror.ids().len(), 1);
+        let_a_week_pass(&mirror);
+        sync(&mirror, &upstream.url, config, "");
+        assert_eq!(mirror.ids(), ids_of(&events), "{config}");
+    }
+}
 
-    upstream.add_events(&older[1..]);
-    mirror.0.write_lines("brief", &[status(1, 100, 3)]);
+#[test]
+fn superseded_version_arrives_within_a_week_of_the_newer_one_expiring() {
+    let mut factory = Factory::new(103);
+    let older = [factory.draft(0).kind(30_315).at(now() - 200).build()];
+    let (upstream, mirror) = (upstream_with(&[&older]), Mirror::new());
+    let expiration = (now() + 3).to_string();
+    let brief = factory.draft(0).kind(30_315).at(now() - 100).tag(&["expiration", &expiration]);
+    mirror.0.write_lines("brief", &[brief.build()]);
     mirror.try_relay("import brief --db db");
-    let expected = ids_of(&[lasting, older[1].clone()]);
     eventually("the older version has arrived", || {
         sync(&mirror, &upstream.url, "", "");
         let_a_week_pass(&mirror);
-        mirror.ids() == expected
+        mirror.ids() == ids_of(&older)
     });
 }
 
@@ -203,11 +269,11 @@ fn collector_does_not_download_history_beyond_the_retention() {
 /// zeolite wants authentication for a filter that lists private kinds.
 #[test]
 fn running_relay_fetches_the_history_when_a_reload_lifts_its_rule() {
-    let (kept, old) = (dated(0, &[1], 20..40), dated(0, &[7], 20..40));
+    let (kept, old) = (dated(0, &[1], 1..21), dated(0, &[7], 40..60));
     let upstream = Relay::start("");
     publish(&upstream.url, &[kept.clone(), old].concat());
     let table = format!("[[mirror]]\nname = 'up'\nurl = '{}'\n", upstream.url);
-    let relay = Relay::start(&format!("[[retention]]\nkinds = [7]\nage_s_max = '7d'\n{table}"));
+    let relay = Relay::start(&format!("{MONTH}{table}"));
     relay.await_metric(r#"zeolite_mirror_live{mirror="up"}"#, 1);
     let received = relay.metric(r#"zeolite_mirror_events_total{mirror="up",outcome="received"}"#);
     assert_eq!((received, ids_at(&relay.url)), (20, ids_of(&kept)));

@@ -4,7 +4,7 @@ use serde_json::Value;
 use zeolite_testkit::{Factory, eventually, ids_of, now};
 
 use crate::fake_relay::{Behaviour, FakeRelay};
-use crate::support::{BASE, Mirror, Relay, ids_at, notes, publish};
+use crate::support::{BASE, Ids, Mirror, Relay, ids_at, notes, publish};
 
 const OUTCOME_METRIC_PREFIX: &str = "zeolite_mirror_events_total{mirror=\"up\",outcome=";
 
@@ -18,7 +18,7 @@ fn events_past_their_retention_are_not_mirrored() {
     publish(&upstream.url, &old);
     publish(&upstream.url, &young);
     let config = format!(
-        "[[retention]]\nkinds = [1]\nage_s_max = 86400\n\
+        "[[retention]]\nage_s_max = 86400\n\
          [[mirror]]\nname = \"up\"\nurl = \"{}\"\n",
         upstream.url
     );
@@ -104,6 +104,76 @@ fn flood_mirrored_without_a_size_limit_is_later_evicted_before_history() {
     let kept = mirror.ids();
     assert!(kept.len() <= 21, "{} events exceed the limit", kept.len());
     assert!(kept.is_superset(&ids_of(&history)));
+}
+
+/// Notes of 10 kB, newest first, three a day. Most have their own author, so a burst of them looks like a flood.
+fn notes_by_new_authors(count: u64) -> Vec<Value> {
+    let (mut factory, now) = (Factory::new(2), now());
+    let note = |at: u64| {
+        let author = if at.is_multiple_of(4) { 0 } else { at as usize };
+        factory.draft(author).at(now - 4_000 - at * 28_800).padded_to(10_000).build()
+    };
+    (0..count).map(note).collect()
+}
+
+/// Whether a store of 2 MiB is full of `notes_by_new_authors`, and has evicted strictly by age.
+fn holds_the_newest(kept: &Ids, events: &[Value]) -> bool {
+    (160..180).contains(&kept.len()) && *kept == ids_of(&events[..kept.len()])
+}
+
+#[test]
+fn backfill_after_a_limit_or_rule_is_relaxed_is_not_taken_for_a_flood() {
+    const RELAXED: &str = "store.events_bytes_max = '2 MiB'\n";
+    let events = notes_by_new_authors(400);
+    let upstream = Relay::start("");
+    publish(&upstream.url, &events);
+    let mut factory = Factory::new(2);
+    let denied: Vec<_> = (60..400).map(|author| factory.pubkey(author)).collect();
+    for (strict, flags) in [
+        ("store.events_bytes_max = '1 MiB'\n".to_owned(), ""),
+        ("store.events_bytes_max = '1 MiB'\n".to_owned(), "--full"),
+        (format!("{RELAXED}[[retention]]\nage_s_max = '20d'\n"), ""),
+        (format!("{RELAXED}policy.authors_denied = {denied:?}\n"), ""),
+    ] {
+        let mirror = Mirror::new();
+        mirror.0.write("a.toml", &strict);
+        mirror.ok(&upstream.url, "--once --config a.toml");
+        mirror.0.write("a.toml", RELAXED);
+        mirror.ok(&upstream.url, &format!("--once --config a.toml {flags}"));
+        assert!(holds_the_newest(&mirror.ids(), &events), "{strict:.80} {flags}");
+        // Only events from the network can be taken for a flood later.
+        let journal = std::fs::read_to_string(mirror.0.path("db/eviction.json")).expect("a file");
+        assert!(!journal.contains("network"), "{strict:.80} {flags}: {journal}");
+    }
+}
+
+#[test]
+fn backfill_after_a_reload_raises_the_limit_is_not_taken_for_a_flood() {
+    let events = notes_by_new_authors(400);
+    let upstream = Relay::start("");
+    publish(&upstream.url, &events);
+    let relay = mirror_of(&upstream.url, SIZE_LIMIT_CONFIG);
+    eventually("the store fits", || ids_at(&relay.url).len() < 86);
+    let table = format!("[[mirror]]\nname = 'up'\nurl = '{}'\n", upstream.url);
+    relay.reload_with(&(SIZE_LIMIT_CONFIG.replace("1 MiB", "2 MiB") + &table));
+    let stored = format!("{OUTCOME_METRIC_PREFIX}\"stored\"}}");
+    eventually("the backfill has arrived", || relay.metric(&stored) > 700);
+    eventually("the store is full again", || holds_the_newest(&ids_at(&relay.url), &events));
+}
+
+#[test]
+fn evicted_flood_does_not_displace_the_history_when_the_limit_is_raised() {
+    let history = notes_by_new_authors(80);
+    let (mut factory, now) = (Factory::new(3), now());
+    let spam = |seconds| factory.draft(0).at(now - seconds).padded_to(50_000).build();
+    let flood: Vec<_> = (0..100).map(spam).collect();
+    let upstream = Relay::start("");
+    let mirror = Mirror::new();
+    for (events, limit) in [(&history[..], "1MiB"), (&flood, "1MiB"), (&[], "2MiB")] {
+        publish(&upstream.url, events);
+        mirror.ok(&upstream.url, &format!("--once --set store.events_bytes_max={limit}"));
+        assert!(mirror.ids().is_superset(&ids_of(&history)), "{limit}");
+    }
 }
 
 #[test]

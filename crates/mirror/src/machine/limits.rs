@@ -50,5 +50,11 @@ pub(super) const IN_FLIGHT_EVENTS_MIN: usize = 100;
 
 pub(super) const DAY_S: u64 = 24 * 3600;
 
+/// How long the sync state is trusted, apart from rejections for age.
+pub(super) const WEEK_S: u64 = 7 * DAY_S;
+
+/// A rejected event that is dated at most this far ahead is retried until its time has come.
+pub(super) const NEAR_FUTURE_S: u64 = 30 * DAY_S;
+
 /// How many times a digest's ranges may be split. Each split multiplies their number by 16.
 pub(super) const RANGE_SPLIT_DEPTH_MAX: u32 = 2;

@@ -157,7 +157,8 @@ impl Peer {
                     send_bytes_max: limits.send_bytes_max,
                 },
                 jitter,
-            ),
+            )
+            .ignoring_age_cutoffs(settings.full),
             scope,
             has_key,
             waiting_ids_max: limits.waiting_ids_max,

@@ -10,6 +10,7 @@ mod uploads;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zeolite_client::is_too_old;
 use zeolite_proto::{Event, EventId, Outcome, Prefix, Timestamp};
 
 use self::ingest_queue::Entry;
@@ -18,14 +19,13 @@ pub(super) use self::ledger::{Ledger, Mark};
 use self::read_back::ReadBack;
 use self::restore_delivery::{Delivery, SharedDelivery};
 pub(super) use self::uploads::{deleted_as_superseded, rejection_label};
-use super::limits::REJECTED_IDS_MAX;
+use super::limits::{NEAR_FUTURE_S, REJECTED_IDS_MAX};
 use super::peer::claims::Claimant;
 use super::peer::{Capacity, Peer};
 use super::plan::horizon::Horizon;
 use super::plan::scope::Scope;
 use super::results::progress::Counts;
 use super::results::verdict::Observation;
-use super::sync_state::coverage::FULL_RESCAN_PERIOD_S;
 use super::sync_state::rejections::Rejected;
 use crate::settings::{Direction, Settings};
 
@@ -55,7 +55,9 @@ pub(super) struct Transfers {
     tracks_presence: bool,
     /// The first rejection of an upload for missing auth, and how many this catch-up has had.
     pub auth_rejections: Option<(String, u64)>,
-    /// This catch-up has fetched an invalid event that may be valid next time.
+    /// Likewise for the downloads that the store has rejected, but may accept in the next catch-up.
+    pub postponed: Option<(String, u64)>,
+    /// This catch-up has fetched an event with a wrong signature. Another copy may be valid.
     has_invalid: bool,
     /// The number of events that the local side failed to store or read.
     pub local_failures: u64,
@@ -85,6 +87,7 @@ impl Transfers {
             counts: Counts::default(),
             tracks_presence: false,
             auth_rejections: None,
+            postponed: None,
             has_invalid: false,
             local_failures: 0,
             local_failure_reason: None,
@@ -170,6 +173,7 @@ impl Transfers {
         self.ledger.clear(Mark::Uploaded);
         self.read_back.rewind();
         self.auth_rejections = None;
+        self.postponed = None;
         self.has_invalid = false;
         if self.is_dry_run {
             self.counts.need = 0;
@@ -185,7 +189,8 @@ impl Transfers {
     /// Whether some transfers failed and must be retried in the next catch-up.
     pub(super) fn has_pending_retries(&self) -> bool {
         let uploads = self.ledger.count(Mark::Failed) + self.ledger.count(Mark::Early);
-        self.has_invalid || self.auth_rejections.is_some() || uploads > 0
+        let has_rejections = self.postponed.is_some() || self.auth_rejections.is_some();
+        self.has_invalid || has_rejections || uploads > 0
     }
 
     pub(super) fn is_withheld(&self, id: &EventId) -> bool {
@@ -315,8 +320,7 @@ impl Transfers {
         let may_return = self.horizon.as_ref().is_some_and(|it| it.readmits_evicted(entry.kind));
         let counts = &mut self.counts;
         let (count, mark) = match outcome {
-            // If it goes missing, it was evicted, and would only be evicted again.
-            Outcome::Stored if may_return => (&mut counts.stored, Some(Mark::Outdated)),
+            Outcome::Stored if may_return => (&mut counts.stored, Some(Mark::Evictable)),
             Outcome::Stored => (&mut counts.stored, None),
             Outcome::Ephemeral => (&mut counts.ephemeral, None),
             // Fetched as missing but already stored, so our NIP-77 set omits it. Don't refetch it.
@@ -327,34 +331,14 @@ impl Transfers {
             Outcome::Superseded | Outcome::Deleted | Outcome::Vanished | Outcome::Expired => {
                 (&mut counts.outdated, Some(Mark::Outdated))
             }
-            // Retry later: another copy may have a valid signature, or a future date may pass.
-            Outcome::Invalid(_)
-                if *outcome == Outcome::BAD_SIGNATURE
-                    || (wall.0..wall.0 + FULL_RESCAN_PERIOD_S).contains(&entry.created_at) =>
-            {
+            Outcome::Invalid(_) if *outcome == Outcome::BAD_SIGNATURE => {
                 self.has_invalid = true;
                 (&mut counts.invalid, Some(Mark::Skipped))
             }
-            Outcome::Invalid(reason) => {
-                if entry.created_at > wall.0 {
-                    self.ledger.blocked_sample.add(rejected, &reason.text, wall);
-                }
-                (&mut counts.invalid, Some(Mark::Blocked))
-            }
-            // The rejections of an `--into` relay all arrive as `Blocked`, whatever their reason.
-            Outcome::Blocked(_) if !self.has_store && rejected.is_early(wall) => {
-                (&mut counts.blocked, Some(Mark::Early))
-            }
-            Outcome::Blocked(_) if is_rate_limited(outcome) => {
-                (&mut counts.blocked, Some(Mark::Skipped))
-            }
-            Outcome::Blocked(_) | Outcome::ShadowBlocked => {
-                let text = if let Outcome::Blocked(reason) = outcome { &*reason.text } else { "" };
-                self.ledger.blocked_sample.add(rejected, text, wall);
-                if !self.has_store {
-                    self.ledger.mark_rejected(id, text, Mark::Blocked);
-                }
-                (&mut counts.blocked, self.has_store.then_some(Mark::Blocked))
+            Outcome::Invalid(_) | Outcome::Blocked(_) | Outcome::ShadowBlocked => {
+                counts.blocked += 1;
+                self.mark_rejected(rejected, outcome, wall);
+                return Some(entry);
             }
             Outcome::Full | Outcome::Failed => {
                 self.local_failures += 1;
@@ -366,6 +350,42 @@ impl Transfers {
             self.ledger.mark(id, mark);
         }
         Some(entry)
+    }
+
+    /// Marks an event that the local side has rejected, which decides when it is fetched again.
+    fn mark_rejected(&mut self, event: Rejected, outcome: &Outcome, wall: Timestamp) {
+        let text = match outcome {
+            // The rejections of an `--into` relay all arrive as `Blocked`, whatever their reason.
+            Outcome::Blocked(reason) if !self.has_store => reason.text.to_string(),
+            _ => rejection_text(outcome).unwrap_or_default(),
+        };
+        let is_ahead = (wall.0..wall.0 + NEAR_FUTURE_S).contains(&event.created_at);
+        // A plugin's `invalid:` arrives as `Blocked`. Its age limit may change without notice.
+        let is_of_plugin = matches!(outcome, Outcome::Blocked(it) if it.prefix != Prefix::Blocked);
+        let is_too_old = is_too_old(&text) && !is_of_plugin;
+        if !self.has_store && event.is_early(wall) {
+            self.ledger.mark(&event.id, Mark::Early);
+        } else if is_rate_limited(outcome) || (is_ahead && matches!(outcome, Outcome::Invalid(_))) {
+            self.ledger.mark(&event.id, Mark::Skipped);
+            self.postponed.get_or_insert((text, 0)).1 += 1;
+        } else if is_too_old && self.horizon.is_some() {
+            // The horizon shows when the rules change, so no sample is needed.
+            self.ledger.mark_with_reason(&event.id, Mark::TooOldHere, &text);
+        } else {
+            let mark = if is_too_old && !self.has_store { Mark::TooOldHere } else { Mark::Blocked };
+            self.ledger.mark_with_reason(&event.id, mark, &text);
+            self.ledger.blocked_sample.add(event, &text, wall);
+        }
+    }
+}
+
+/// Why the local side's limits or rules reject an event. Only a wrong signature is the upstream's fault.
+pub(super) fn rejection_text(outcome: &Outcome) -> Option<String> {
+    match outcome {
+        _ if *outcome == Outcome::BAD_SIGNATURE => None,
+        Outcome::Invalid(reason) | Outcome::Blocked(reason) => Some(reason.to_string()),
+        Outcome::ShadowBlocked => Some("shadowReject".to_owned()),
+        _ => None,
     }
 }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use zeolite_client::RelayAddress;
-use zeolite_proto::{Address, Event, EventId, Filter, Kind, Outcome, Timestamp, Viewer};
+use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, Timestamp, Viewer};
 use zeolite_reconcile::{FrameLimit, Initiator};
 use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
 
@@ -59,7 +59,7 @@ pub trait LocalStore: Send + Sync + 'static {
     }
 
     /// How far back the store accepts events. With `None`, the mirror keeps the previous value. If there
-    /// never was one, it fetches rejected events again every week. Called every second.
+    /// never was one, it fetches even old events again every week. Called every second.
     #[doc(hidden)]
     fn horizon(&self) -> Option<Horizon> {
         None
@@ -73,6 +73,13 @@ pub trait LocalStore: Send + Sync + 'static {
     /// The only kinds that a mirror may download with its key, because the store serves all other kinds to
     /// anyone. The mirror downloads those without authenticating. `None` allows every kind.
     fn authenticated_kinds(&self) -> Option<BTreeSet<Kind>> {
+        None
+    }
+
+    /// Called before submitting history that the store used to reject. The result is dropped once those
+    /// events have their outcomes.
+    #[doc(hidden)]
+    fn begin_backfill(&self) -> Option<Box<dyn Send>> {
         None
     }
 
@@ -126,9 +133,7 @@ pub(super) struct StoreWorker<S> {
     pub store: Arc<S>,
     filter: Filter,
     results: mpsc::UnboundedSender<Input>,
-    submissions: mpsc::UnboundedSender<Vec<Event>>,
-    /// The earliest expiration of a stored version that has superseded a submitted event.
-    superseded_until: Arc<Mutex<Option<Timestamp>>>,
+    submissions: mpsc::UnboundedSender<Submission>,
     /// The sender for new local events, handed to the store on `Effect::FollowLocal`.
     followed: Option<mpsc::Sender<Vec<Event>>>,
     /// The current NIP-77 reconciliation, once its set has been built.
@@ -136,6 +141,9 @@ pub(super) struct StoreWorker<S> {
     pool: Option<Pool>,
     copy_recorder: Option<CopyRecorder>,
 }
+
+/// Events to store, and the result of [`LocalStore::begin_backfill`].
+type Submission = (Vec<Event>, Option<Box<dyn Send>>);
 
 struct Comparison {
     set: LocalSet,
@@ -153,15 +161,12 @@ impl<S: LocalStore> StoreWorker<S> {
         followed: mpsc::Sender<Vec<Event>>,
     ) -> Self {
         let (submissions, submitted) = mpsc::unbounded_channel();
-        let superseded_until = Arc::default();
-        let earliest = Arc::clone(&superseded_until);
-        tokio::spawn(submit_in_order(Arc::clone(&store), submitted, results.clone(), earliest));
+        tokio::spawn(submit_in_order(Arc::clone(&store), submitted, results.clone()));
         Self {
             store,
             filter,
             results,
             submissions,
-            superseded_until,
             followed: Some(followed),
             comparison: Arc::default(),
             pool: None,
@@ -178,18 +183,15 @@ impl<S: LocalStore> StoreWorker<S> {
         self.store.records()
     }
 
-    pub(super) fn take_superseded_until(&self) -> Option<Timestamp> {
-        self.superseded_until.lock().take()
-    }
-
-    pub(super) fn execute(&mut self, effect: Effect) {
+    pub(super) fn execute(&mut self, effect: Effect, is_backfilling: bool) {
         match effect {
             Effect::Ingest(events) => {
                 if let Some(copy_recorder) = &self.copy_recorder {
                     copy_recorder.record_ids(&events.iter().map(Event::id).collect::<Vec<_>>());
                 }
+                let backfill = is_backfilling.then(|| self.store.begin_backfill()).flatten();
                 // A runtime that shuts down may cancel the submitting task before this one.
-                if let Err(SendError(events)) = self.submissions.send(events) {
+                if let Err(SendError((events, _))) = self.submissions.send((events, backfill)) {
                     let failed = events.iter().map(|event| (event.id(), Outcome::Failed));
                     _ = self.results.send(Input::Ingested(failed.collect()));
                 }
@@ -315,39 +317,19 @@ impl Comparison {
 /// Submits batches sequentially to preserve event order, but awaits their outcomes concurrently.
 async fn submit_in_order<S: LocalStore>(
     store: Arc<S>,
-    mut submitted: mpsc::UnboundedReceiver<Vec<Event>>,
+    mut submitted: mpsc::UnboundedReceiver<Submission>,
     results: mpsc::UnboundedSender<Input>,
-    superseded_until: Arc<Mutex<Option<Timestamp>>>,
 ) {
-    while let Some(events) = submitted.recv().await {
+    while let Some((events, backfill)) = submitted.recv().await {
         let ids: Vec<_> = events.iter().map(|event| event.view().id()).collect();
-        let addressed = |(at, event): (usize, &Event)| Some((at, event.view().address()?));
-        let mut addresses: Vec<_> = events.iter().enumerate().filter_map(addressed).collect();
         let outcomes = store.submit(events).await;
-        let (store, results) = (Arc::clone(&store), results.clone());
-        let superseded_until = Arc::clone(&superseded_until);
+        let results = results.clone();
         tokio::spawn(async move {
             let outcomes = outcomes.await;
-            addresses.retain(|(at, _)| outcomes.get(*at) == Some(&Outcome::Superseded));
-            if !addresses.is_empty()
-                && let Some(expiration) = earliest_expiration(&*store, &addresses)
-            {
-                let mut earliest = superseded_until.lock();
-                *earliest = Some(earliest.map_or(expiration, |it| it.min(expiration)));
-            }
+            drop(backfill);
             _ = results.send(Input::Ingested(ids.into_iter().zip(outcomes).collect()));
         });
     }
-}
-
-/// When the first of these addresses' stored versions expires. The store has just read them.
-fn earliest_expiration(
-    store: &impl LocalStore,
-    addresses: &[(usize, Address)],
-) -> Option<Timestamp> {
-    let records = store.records()?;
-    let snapshot = records.store().snapshot().ok()?;
-    addresses.iter().filter_map(|(_, it)| snapshot.current_version(it).ok()??.expiration()).min()
 }
 
 #[cfg(test)]
@@ -393,7 +375,7 @@ mod tests {
         drop(runtime);
         let event = EventParser::new().parse(&Factory::unsigned(1).draft(0).json()).unwrap();
         let id = event.id();
-        worker.execute(Effect::Ingest(vec![event]));
+        worker.execute(Effect::Ingest(vec![event]), false);
         let Ok(Input::Ingested(outcomes)) = result_receiver.try_recv() else {
             panic!("no outcome")
         };

@@ -258,9 +258,6 @@ impl<S: LocalStore> WorkerSetup<S> {
                         let Ok(answer) = result_receiver.try_recv() else { break };
                         worker.handle(Side::From, answer);
                     }
-                    if let Some(at) = worker.store.as_ref().and_then(StoreWorker::take_superseded_until) {
-                        worker.machine.on_superseded_until(at);
-                    }
                 }
                 () = sleep_until_deadline(worker.machine.deadline().map(|at| worker.start + at)) => {
                     worker.handle(Side::From, Input::DeadlineReached);
@@ -464,7 +461,7 @@ impl<S: LocalStore> Worker<S> {
             Effect::Finished(summary) => self.summary = Some(*summary),
             effect => {
                 if let Some(store) = &mut self.store {
-                    store.execute(effect);
+                    store.execute(effect, self.machine.is_backfilling());
                 }
             }
         }

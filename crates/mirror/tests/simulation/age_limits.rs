@@ -35,16 +35,31 @@ fn upload<'r>(
 }
 
 #[test]
-fn old_events_add_few_round_trips_to_an_upload() {
-    let events = history(2_000, STEP_S, &[1, 1, 6, 7]);
-    for (accepted, round_trips_max) in [(2_000, 30), (500, 30), (20, 25), (1, 20)] {
+fn newest_first_upload_reaches_full_speed_before_the_old_events() {
+    for (accepted, too_old, round_trips_max) in [(2_000, 0, 30), (500, 1_500, 50), (50, 1_500, 240)]
+    {
+        let events = history(accepted + too_old, STEP_S, &[1, 1, 6, 7]);
         let rng = &mut TestRng::seed_from_u64(1);
         let mut simulator = upload(true, accepting(accepted), &events, rng);
         simulator.latency = SECOND;
         assert_eq!((simulator.end(), simulator.counts().accepted), (End::Converged, accepted));
-        assert_eq!(simulator.counts().refused, 2_000 - accepted);
+        assert_eq!(simulator.counts().refused, too_old);
         assert!(simulator.now().as_secs() <= round_trips_max, "{accepted}: {:?}", simulator.now());
     }
+}
+
+/// `import --to` queues a file's events like this, in the file's order.
+#[test]
+fn oldest_first_burst_reaches_full_speed_before_the_old_events() {
+    let rng = &mut TestRng::seed_from_u64(1);
+    let settings = Settings { dir: Direction::Up, live_only: true, ..Settings::default() };
+    let mut simulator = mirror(settings, accepting(500), &[], rng);
+    simulator.latency = SECOND;
+    for (at, event) in (0..).zip(history(2_000, STEP_S, &[1]).into_iter().rev()) {
+        simulator.publish_local_at(10 * SECOND + at * SECOND / 2_000, event);
+    }
+    simulator.run(60 * SECOND);
+    assert_eq!((simulator.counts().accepted, simulator.counts().refused), (500, 1_500));
 }
 
 #[test]
@@ -175,4 +190,22 @@ fn rule_that_is_lifted_for_one_kind_is_noticed() {
         simulator.run(HOUR * 20);
         assert_eq!(ids(&simulator.upstream.store.query(&Filter::new())), ids(&old_notes[1..]));
     });
+}
+
+/// Each rejection costs a connection at such a relay.
+#[test]
+fn age_rejection_without_an_id_settles_the_older_events_except_in_a_full_run() {
+    let events = history(30, STEP_S, &[1]);
+    for (full, connections) in [(false, 2..=4), (true, 20..=40)] {
+        let rng = &mut TestRng::seed_from_u64(1);
+        let age_max_s = accepting(10).age_max_s;
+        let behaviour = Behaviour { rejects_without_id: true, age_max_s, ..Behaviour::default() };
+        let settings = Settings { dir: Direction::Up, full, ..once() };
+        let mut simulator = mirror(settings, behaviour, &[], rng);
+        events.iter().for_each(|event| _ = simulator.local.store.publish(event));
+        assert_eq!(simulator.end(), End::Converged);
+        let counts = simulator.counts();
+        assert_eq!((counts.accepted, counts.refused), (10, 20));
+        assert!(connections.contains(&counts.connections), "{counts:?}");
+    }
 }

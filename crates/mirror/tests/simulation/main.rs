@@ -22,6 +22,7 @@ mod relay_to_relay;
 mod released_api;
 mod sampling_checks;
 mod scenarios;
+mod self_healing;
 mod simulator;
 mod store;
 mod support;

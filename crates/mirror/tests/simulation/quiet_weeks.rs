@@ -1,4 +1,4 @@
-//! Over weeks without changes, a mirror transfers little, however much history one side rejects.
+//! Over weeks without changes, a mirror transfers little, however much history is too old for one side.
 
 use std::sync::Arc;
 
@@ -112,7 +112,8 @@ fn store_with_less_history_downloads_little_until_its_limit_is_lifted() {
         }
         run_for_an_hour(&mut simulator);
         assert_eq!(simulator.missing_counts(&Filter::new()).0, 0);
-        assert!(simulator.counts().blocked <= 1, "{:?}", simulator.counts());
+        // Only the reactions, a fifth of the history, can have a shorter retention than the cut.
+        assert!(simulator.counts().blocked <= 1 + KEPT_DAYS_MAX / 5, "{:?}", simulator.counts());
         assert_quiet_weeks(&mut simulator);
 
         simulator.restart(simulator.machine.settings().clone(), HOUR);

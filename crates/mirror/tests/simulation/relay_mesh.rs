@@ -135,7 +135,8 @@ fn shareable_ids(store: &Store) -> BTreeSet<EventId> {
 /// stores and disconnects, in any order at any node.
 #[test]
 fn stores_that_mirror_each_other_become_equal() {
-    let regressions = [50_401_682, 284_251_127, 727_554_561, 1_920_508_952, 3_324_664_518];
+    let regressions =
+        [50_401_682, 284_251_127, 727_554_561, 1_920_508_952, 3_324_664_518, 3_961_864_883];
     for_seeds_including(&regressions, 40, |rng| {
         let nodes = rng.random_range(2..5);
         let mut ends = Vec::new();
@@ -185,9 +186,15 @@ fn stores_that_mirror_each_other_become_equal() {
         }
         network.run(FAULT_PERIOD, Duration::from_secs(1));
         network.stores.iter_mut().for_each(|store| store.is_full = false);
-        network.run(HOUR * 72, Duration::from_secs(60));
+        // A version that was superseded by one that has expired waits for the weekly comparison.
+        let is_equal_after = |days: u32| {
+            network.run(HOUR * 24 * days, Duration::from_secs(60));
+            let held: Vec<_> = network.stores.iter().map(shareable_ids).collect();
+            held.windows(2).all(|pair| pair[0] == pair[1])
+        };
+        let is_equal = [3, 8].into_iter().any(is_equal_after);
         let held: Vec<_> = network.stores.iter().map(shareable_ids).collect();
-        assert!(held.windows(2).all(|pair| pair[0] == pair[1]), "{ends:?}: {held:#?}");
+        assert!(is_equal, "{ends:?}: {held:#?}");
     });
 }
 

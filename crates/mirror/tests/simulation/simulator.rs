@@ -407,14 +407,7 @@ impl<'r> Simulator<'r> {
         let count = self.commit_events_max.min(self.commit_queue.len());
         let events: Vec<Event> = self.commit_queue.drain(..count).collect();
         self.local.uncommitted -= events.len();
-        let (outcomes, fresh) = self.local.ingest(events.clone());
-        for (event, (_, outcome)) in events.iter().zip(&outcomes) {
-            if *outcome == Outcome::Superseded
-                && let Some(expiration) = self.local.store.expiration_of_stored_version(event)
-            {
-                self.machine.on_superseded_until(expiration);
-            }
-        }
+        let (outcomes, fresh) = self.local.ingest(events);
         self.handle(Side::From, Input::Ingested(outcomes));
         self.stream_local_events(fresh);
         if !self.commit_queue.is_empty() {

@@ -107,11 +107,15 @@ impl Store {
 
     /// Sets the clock, and removes the events that are too old by then.
     pub(crate) fn expire_at(&mut self, now: u64) {
-        assert!(self.is_plain, "the oracle cannot remove events");
         self.now = now;
-        self.events.retain(|_, event| {
-            !self.retention.refuses(event.view(), Timestamp(now), self.watermark)
-        });
+        let too_old = self.events.values().filter(|event| self.is_too_old(event));
+        too_old.map(Event::id).collect::<Vec<_>>().iter().for_each(|id| self.remove(id));
+    }
+
+    /// Removes an event without leaving a tombstone.
+    pub(crate) fn remove(&mut self, id: &EventId) {
+        self.events.remove(id);
+        self.oracle.remove(&id.to_string());
     }
 
     /// Whether this ephemeral event went to live subscribers.
@@ -149,11 +153,6 @@ impl Store {
         let filter = serde_json::to_value(filter).expect("a filter is JSON");
         let ids = self.oracle.query(&[filter], self.now);
         ids.iter().map(|id| self.events[&EventId::from_hex(id).expect("an id")].clone()).collect()
-    }
-
-    pub(crate) fn expiration_of_stored_version(&self, event: &Event) -> Option<Timestamp> {
-        let stored = self.query(&Filter::new().authors([event.pubkey()]).kinds([event.kind().0]));
-        stored.iter().find(|it| it.view().address() == event.view().address())?.view().expiration()
     }
 
     pub(crate) fn get(&self, id: &EventId) -> Option<Event> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use zeolite_proto::limits::BACKDATED_S_MAX;
 use zeolite_proto::{Kind, KindClass, PubKey, Timestamp};
 
-use super::Retention;
+use super::{Retention, ranges_contain};
 use crate::limits::NEW_EVENT_AGE_S_MAX;
 use crate::user_data;
 
@@ -45,6 +45,12 @@ impl Retention {
     /// other user data, which stay for as long as their author is active.
     pub fn outlives_watermark(kind: Kind) -> bool {
         kind.class() == KindClass::Replaceable || user_data::group(kind).is_some()
+    }
+
+    /// Whether a rule lists this kind, or excepts it.
+    pub fn names_kind(&self, kind: Kind) -> bool {
+        let mut lists = self.rules.iter().flat_map(|rule| [&rule.kinds, &rule.except_kinds]);
+        lists.any(|ranges| ranges_contain(ranges, kind))
     }
 
     /// The authors that rules name, in sorted groups whose members every rule treats alike.

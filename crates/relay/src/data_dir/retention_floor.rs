@@ -48,6 +48,13 @@ pub(crate) fn lift(dir: &Path) {
     }
 }
 
+/// Makes mirrors fetch the evicted history if the size limit has been raised since the watermark was saved.
+pub(crate) fn announce_raised_limit(dir: &Path, bytes_max: Option<u64>) {
+    if read(dir, Some(0)).is_some() && read(dir, bytes_max).is_none() {
+        request_mirror_refetch(dir);
+    }
+}
+
 /// Makes the store's mirrors refetch removed and rejected events, which may be acceptable again.
 pub(crate) fn request_mirror_refetch(dir: &Path) {
     if let Err(error) = zeolite_store::note_readmission(dir) {

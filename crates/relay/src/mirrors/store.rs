@@ -314,6 +314,11 @@ impl LocalStore for MirroredStore {
         self.authenticated_kinds.as_deref().cloned()
     }
 
+    fn begin_backfill(&self) -> Option<Box<dyn Send>> {
+        let journal = self.link.borrow().lease.as_ref()?.app.journal.clone()?;
+        Some(Box::new(journal.begin_backfill()?))
+    }
+
     fn on_caught_up(&self) {
         if let Some(sync) = &self.initial_sync {
             sync.end(

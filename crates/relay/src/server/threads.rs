@@ -209,10 +209,11 @@ fn ingest_queue(role: Role, store: &Store, verifiers: usize) -> Arc<Queue> {
     Arc::new(if is_bulk { Queue::for_bulk(verifiers) } else { Queue::new(verifiers) })
 }
 
-/// A command may have freed space while the relay was stopped. Lifts the eviction watermark in that
-/// case, before it can reject anyone's events.
+/// The limit may have been raised, or a command may have freed space while the relay was stopped. Lifts
+/// the eviction watermark in that case, before it can reject anyone's events.
 fn clear_outdated_watermark(app: &AppState) -> anyhow::Result<()> {
     let rules = Arc::clone(&app.policy.current().rules);
+    retention_floor::announce_raised_limit(app.store.dir(), rules.retention.bytes_max);
     if retention_floor::is_outdated(&app.store, &rules.retention).context("read the store")? {
         app.policy.set_floor(None);
         retention_floor::lift(app.store.dir());

@@ -52,15 +52,28 @@ impl Context<'_> {
         }
         self.transfers.ledger.clear(mark);
         match mark {
-            Mark::Blocked => self.evidence.forget_all(LOCAL_REJECTIONS),
+            Mark::Blocked => {
+                self.evidence.forget_all(LOCAL_REJECTIONS);
+                if self.transfers.has_store {
+                    self.report_again(Mark::TooOldHere, Observation::RefusedHere);
+                }
+            }
             Mark::Refused => {
                 self.transfers.ledger.clear(Mark::Early);
                 self.evidence.forget_all(UPLOAD_REJECTIONS);
-                if let Some((reason, events)) = self.transfers.ledger.too_old() {
-                    self.evidence.add_times(Observation::RefusedThere(reason.to_owned()), events);
+                self.report_again(Mark::TooOldThere, Observation::RefusedThere);
+                if !self.transfers.has_store {
+                    self.report_again(Mark::TooOldHere, Observation::RefusedThere);
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Counts the events with this mark again, since they are not retried with the other rejected events.
+    fn report_again(&mut self, mark: Mark, observation: fn(String) -> Observation) {
+        if let events @ 1.. = self.transfers.ledger.count(mark) {
+            self.evidence.add_times(observation(self.transfers.ledger.reason(mark)), events);
         }
     }
 

@@ -7,6 +7,7 @@ use zeolite_proto::Timestamp;
 
 use super::context::{Context, LocalFailureCounter, ReplanReason, RoundOutcome};
 use crate::machine::interface::{ComparisonId, Differences, ReconcileStep, StepResult};
+use crate::machine::limits::WEEK_S;
 use crate::machine::peer::{PageEvent, PagerOptions, Past};
 use crate::machine::plan::span::Span;
 use crate::machine::plan::strategy::CheckEffort;
@@ -65,8 +66,9 @@ impl Paginating {
         ctx: &Context<'_>,
     ) -> Self {
         let mut rescanned = merge_windows_by_chunk(&windows);
-        // These requests are 30 kB each, for old events that hardly ever appear.
-        rescanned.retain(|window| !(window.is_kept() && is_rare(&window.chunk.filter)));
+        // These requests are 30 kB each, for old events that hardly ever appear, so make them weekly.
+        let is_new_week = audit_s.is_some_and(|elapsed_s| ctx.peer.wall().0 % WEEK_S < elapsed_s);
+        rescanned.retain(|it| is_new_week || !(it.is_kept() && is_rare(&it.chunk.filter)));
         let newest = rescanned.into_iter().filter_map(|window| {
             Some((window.chunk.key, next_rescan(&window, RescanTier::Newest, effort, 0, ctx)?))
         });

@@ -69,11 +69,11 @@ impl StateCheck {
             }
         }
         if ctx.transfers.ledger.refused_sample.is_overturned {
-            if ctx.transfers.ledger.count(Mark::TooOld) > 0 {
+            if ctx.transfers.ledger.count(Mark::TooOldThere) > 0 {
                 // A relay with an age limit may also have removed events that it had accepted.
                 ctx.transfers.ledger.recheck_present(|_| true);
             }
-            ctx.retry(Mark::TooOld);
+            ctx.retry(Mark::TooOldThere);
             ctx.retry(Mark::Refused);
             ctx.retry(Mark::Unlisted);
         }

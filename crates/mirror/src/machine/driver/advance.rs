@@ -192,6 +192,9 @@ impl Machine {
             Some((text, _)) => evidence.add(Observation::AuthRequired(text)),
             None => {}
         }
+        if let Some((text, events)) = self.transfers.postponed.clone() {
+            evidence.add_times(Observation::RefusedHere(text), events);
+        }
         if let Some(text) = self.peer.client.redaction() {
             evidence.add(Observation::Redacted(text.to_owned()));
         }

@@ -57,7 +57,7 @@ impl Machine {
         delivery: &SharedDelivery,
     ) {
         record.state.audited_at = None;
-        self.state_tracker.restore(record.state);
+        self.state_tracker.state = record.state;
         for (reason, saved) in &record.reasons {
             for id in delivery.lock().load(reason, saved) {
                 self.transfers.record_refused(Rejected::of_id(id), reason, self.peer.wall());

@@ -1,7 +1,6 @@
 //! Dispatches events from the peers to the machine's other components.
 
 use zeolite_client::KindRules;
-use zeolite_client::{UploadEvent, UploadOutcome, UploadReason};
 use zeolite_proto::Event;
 
 use crate::machine::into_relay::DestinationEvent;
@@ -53,14 +52,6 @@ impl Machine {
             | PeerEvent::Session(_)
             | PeerEvent::ProbeResult(_) => self.pass_to_catch_up(event),
             PeerEvent::Upload(update, event) => {
-                // The newer version normally replaces the older one on the other side. But it may
-                // expire first, or be replaced by a version that does.
-                if may_leave_versions_apart(&update)
-                    && self.settings.dir.is_down()
-                    && event.as_ref().is_some_and(|event| event.view().address().is_some())
-                {
-                    self.on_superseded_until(self.peer.wall());
-                }
                 if let Some(observation) =
                     self.transfers.record_upload(update, event.as_ref(), &mut self.peer)
                 {
@@ -175,16 +166,5 @@ impl Machine {
             }
             DestinationEvent::MayHaveNewEvents => self.schedule.record_gap(),
         }
-    }
-}
-
-/// Whether the two sides may hold different versions after this upload. Failures in a catch-up
-/// don't count, since they can recur at every audit although nothing has changed.
-fn may_leave_versions_apart(update: &UploadEvent) -> bool {
-    let UploadEvent::Done { outcome, why_sent, .. } = update else { return false };
-    match outcome {
-        UploadOutcome::Superseded => true,
-        UploadOutcome::Failed(_) => *why_sent == UploadReason::Live,
-        _ => false,
     }
 }

@@ -10,7 +10,7 @@ use crate::machine::limits::LOCAL_OUTAGES_MAX;
 use crate::machine::plan::span::Span;
 use crate::machine::results::progress::End;
 use crate::machine::results::verdict::Observation;
-use crate::machine::transfers::{self, Origin};
+use crate::machine::transfers::{self, Mark, Origin};
 use crate::machine::{ConnectionState, Machine};
 
 /// Consecutive events that the local side may fail to store before the catch-up is abandoned.
@@ -180,6 +180,7 @@ impl Machine {
                 self.evidence.add(Observation::LiveSilent);
                 self.peer.tail.reopen_quiet(self.peer.now());
             }
+            self.state_tracker.state.has_blocked |= matches!(outcome.name(), "blocked" | "invalid");
             let has_failed = matches!(outcome, Outcome::Full | Outcome::Failed);
             self.ingest_failures = if has_failed { self.ingest_failures + 1 } else { 0 };
             match (outcome, entry.origin) {
@@ -190,11 +191,13 @@ impl Machine {
                 _ if self.into.is_some() => {}
                 _ => *self.transfers.counts.refused_here.entry(outcome.name()).or_default() += 1,
             }
-            if let (Outcome::Blocked(reason), None) = (outcome, &self.into) {
-                self.evidence.add(if *reason == Reason::protected() {
+            if let (Some(text), None) = (transfers::rejection_text(outcome), &self.into)
+                && !self.transfers.ledger.has(id, Mark::Skipped)
+            {
+                self.evidence.add(if *outcome == Outcome::Blocked(Reason::protected()) {
                     Observation::Protected
                 } else {
-                    Observation::RefusedHere(reason.to_string())
+                    Observation::RefusedHere(text)
                 });
             }
             if has_failed || transfers::is_rate_limited(outcome) {

@@ -7,8 +7,7 @@ use crate::machine::Machine;
 use crate::machine::plan::horizon::Horizon;
 use crate::machine::plan::span::Span;
 use crate::machine::results::cause::Cause;
-use crate::machine::results::verdict::UPLOAD_REJECTIONS;
-use crate::machine::sync_state::record::Record;
+use crate::machine::sync_state::record::{Record, State};
 use crate::machine::sync_state::rejections::SavedRejection;
 use crate::machine::transfers::Mark;
 use crate::settings::Mode;
@@ -17,6 +16,10 @@ impl Machine {
     /// Restores the sync state of an earlier machine. Call it before the first input.
     pub fn resume(&mut self, record: Record) {
         if self.settings.full || self.settings.dry_run {
+            // Keep only what tells a backfill from new traffic.
+            let State { retention, watermark, is_backfilling, has_blocked, .. } = record.state;
+            self.state_tracker.state =
+                State { retention, watermark, is_backfilling, has_blocked, ..State::default() };
             return;
         }
         if let Some(delivery) = self.transfers.delivery.clone() {
@@ -26,16 +29,10 @@ impl Machine {
         self.coverage.chunks = record.pieces;
         self.coverage.digests = record.outlines;
         self.coverage.unshown_kinds = record.unshown_kinds;
-        self.state_tracker.restore(record.state);
+        self.state_tracker.state = record.state;
         self.transfers.ledger.restore(&record.ids);
         for (note, events) in record.rejections {
             self.evidence.add_times(note.into_observation(), events);
-        }
-        // Older releases saved hidden and dropped uploads as one list, so resend both once.
-        let noted: u64 = UPLOAD_REJECTIONS.iter().map(|cause| self.evidence.count(*cause)).sum();
-        if record.ids.witnesses.is_none() && self.transfers.ledger.count(Mark::Refused) > noted {
-            self.context().1.retry(Mark::Refused);
-            self.context().1.retry(Mark::Unlisted);
         }
         // Older releases saved no sample for rechecking withheld events, so retry them all.
         if record.ids.withheld_sample.is_empty() {
@@ -54,7 +51,7 @@ impl Machine {
             pieces: self.coverage.chunks.clone(),
             outlines: self.coverage.digests.clone(),
             unshown_kinds: self.coverage.unshown_kinds.clone(),
-            state: self.state_tracker.state(&self.transfers),
+            state: self.state_tracker.state.clone(),
             ids: self.transfers.ledger.to_saved_lists(),
             rejections: SavedRejection::all_of(&evidence),
             reasons: self.transfers.with_delivery(|it| it.save(is_final)).unwrap_or_default(),
@@ -65,13 +62,13 @@ impl Machine {
     pub(crate) fn connection_hints(&mut self) -> Option<ConnectionHints> {
         let settings = &self.settings;
         let is_safe = settings.is_one_shot() && !settings.dir.is_up() && settings.mode != Mode::Req;
-        self.state_tracker.connection_hints().filter(|_| is_safe)
+        self.state_tracker.state.connection_hints.filter(|_| is_safe)
     }
 
     /// Caches the NIP-11 limits for the next run, or clears them unless NIP-77 alone succeeded.
     pub(crate) fn save_connection_hints(&mut self, new: Option<ConnectionHints>) {
         let has_succeeded = self.catch_up.is_complete() && self.transfers.counts.pages == 0;
-        let saved = self.state_tracker.connection_hints();
+        let saved = &mut self.state_tracker.state.connection_hints;
         let hints = new.or(*saved).filter(|_| has_succeeded);
         if std::mem::replace(saved, hints) != hints {
             self.coverage.mark_changed();
@@ -87,11 +84,18 @@ impl Machine {
     pub(crate) fn mark_unsynced(&mut self, span: Span) {
         self.coverage.forget(span);
         self.transfers.ledger.clear(Mark::Outdated);
+        self.transfers.ledger.clear(Mark::Evictable);
         self.retry_blocked();
         self.transfers.forget_settled();
         if span == Span::ALL {
-            self.on_policy_change(true);
+            self.on_readmission();
         }
+    }
+
+    /// Handles the news that the local side accepts events again that it had rejected or evicted.
+    fn on_readmission(&mut self) {
+        self.state_tracker.state.is_backfilling = true;
+        self.on_policy_change(true);
     }
 
     /// Handles a policy change: the local side may accept events that it rejected or evicted.
@@ -122,20 +126,25 @@ impl Machine {
     /// Sets how far back the store accepts events, so that older ones are not downloaded.
     #[doc(hidden)]
     pub fn set_horizon(&mut self, horizon: Horizon) {
-        let earlier = self.transfers.horizon.as_ref();
-        let has_receded = earlier.is_some_and(|earlier| horizon.is_beyond(earlier));
+        let state = &mut self.state_tracker.state;
+        let rules = horizon.new_rules(self.transfers.horizon.as_ref());
+        let earlier_rules = rules.and_then(|rules| state.retention.replace(rules));
+        let watermark = horizon.watermark.map(|it| it.0);
+        let is_lower = watermark < std::mem::replace(&mut state.watermark, watermark);
         self.transfers.horizon = Some(horizon);
-        if has_receded {
-            self.on_policy_change(true);
+        if is_lower || (earlier_rules.is_some() && earlier_rules != rules) {
+            self.on_readmission();
         }
     }
 
-    /// Reports that a side rejected an event in favour of a version that expires at this time. It
-    /// will then accept the older one, since an expired event leaves no tombstone.
-    #[doc(hidden)]
-    pub fn on_superseded_until(&mut self, expiration: Timestamp) {
-        self.state_tracker.retry_superseded_at(expiration, self.peer.wall());
+    /// Whether the downloads may include history that the store rejected before its rules changed.
+    pub(crate) fn is_backfilling(&self) -> bool {
+        self.state_tracker.state.is_backfilling && self.catch_up.is_running()
     }
+
+    /// Does nothing, since superseded events are retried every week.
+    #[doc(hidden)]
+    pub fn on_superseded_until(&mut self, _expiration: Timestamp) {}
 
     /// Disables cached NIP-77 fingerprints, which need a local side that reports its removals.
     pub(crate) fn disable_digests(&mut self) {

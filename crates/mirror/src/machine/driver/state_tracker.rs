@@ -1,20 +1,15 @@
 //! Expires and invalidates the sync state as time passes, or authentication or policy changes.
 
-use zeolite_client::ConnectionHints;
 use zeolite_proto::Timestamp;
 
 use crate::machine::catch_up::{Context, Trigger};
-use crate::machine::limits::DAY_S;
+use crate::machine::limits::WEEK_S;
 use crate::machine::plan::filter_people::short_hash;
 use crate::machine::plan::span::Span;
-use crate::machine::plan::strategy::CheckEffort;
 use crate::machine::plan::window::ChunkKey;
 use crate::machine::sync_state::coverage::{Coverage, FULL_RESCAN_PERIOD_S, RESCAN_STEP_MAX_S};
 use crate::machine::sync_state::record::State;
 use crate::machine::transfers::{Mark, Transfers};
-
-/// How long to rely on what may change without notice, such as an upstream's rejections.
-const EXPIRY_S: u64 = 7 * DAY_S;
 
 /// The live subscription extends the coverage in steps of at least this many seconds.
 const LIVE_COVERAGE_STEP_S: u64 = 10;
@@ -24,29 +19,13 @@ const RECHECKED_IDS_MIN: u64 = 32;
 
 #[derive(Debug, Default)]
 pub(in crate::machine) struct StateTracker {
-    state: State,
+    pub state: State,
     /// When the current uninterrupted live period was last marked as synced (Unix time), and the
     /// number of events stored by then.
     live_since: Option<(u64, u64)>,
-    /// The local rejection count at the last policy change.
-    former_refusals: u64,
 }
 
 impl StateTracker {
-    pub(in crate::machine) fn restore(&mut self, state: State) {
-        self.state = state;
-    }
-
-    pub(in crate::machine) fn state(&self, transfers: &Transfers) -> State {
-        let has_blocked =
-            self.state.has_blocked || local_rejection_count(transfers) > self.former_refusals;
-        State { has_blocked, ..self.state.clone() }
-    }
-
-    pub(in crate::machine) fn connection_hints(&mut self) -> &mut Option<ConnectionHints> {
-        &mut self.state.connection_hints
-    }
-
     /// Expires stale state at the start of a catch-up, and returns which kind of catch-up is due.
     pub(in crate::machine) fn begin_catch_up(
         &mut self,
@@ -57,7 +36,7 @@ impl StateTracker {
         ctx.transfers.ledger.reseed_samples(short_hash(wall.0.to_string()));
         let since = *self.state.ids_since.get_or_insert(wall.0);
         let is_clock_set_back = wall.0 < since;
-        if is_clock_set_back || wall.0 - since >= EXPIRY_S {
+        if is_clock_set_back || wall.0 - since >= WEEK_S {
             self.state.ids_since = Some(wall.0);
             self.state.connection_hints = None;
             ctx.peer.known_mut().habits_mut().checked_lists = None;
@@ -65,12 +44,8 @@ impl StateTracker {
                 // Events were judged by their age, which the clock had overstated.
                 ctx.retry_all();
             } else {
-                expire_marks(ctx);
+                expire(ctx);
             }
-        }
-        if self.state.superseded_until.take_if(|at| *at <= wall.0).is_some() {
-            ctx.retry(Mark::Outdated);
-            ctx.retry(Mark::Unlisted);
         }
         let Some(audited_at) = self.state.audited_at.filter(|at| *at <= wall.0) else {
             self.state.audited_at = None;
@@ -85,22 +60,13 @@ impl StateTracker {
         Trigger::Audit(elapsed_s)
     }
 
-    /// Schedules a retry of the superseded events for `expiration`, but not within a day.
-    pub(in crate::machine) fn retry_superseded_at(
-        &mut self,
-        expiration: Timestamp,
-        wall: Timestamp,
-    ) {
-        let at = expiration.0.max(wall.0 + DAY_S);
-        self.state.superseded_until = Some(self.state.superseded_until.map_or(at, |it| it.min(at)));
-    }
-
     /// Records the end of a catch-up. Until one ends, each counts as the initial sync.
     pub(in crate::machine) fn end_catch_up(&mut self, wall: Timestamp) {
         self.state.audited_at.get_or_insert(wall.0);
+        self.state.is_backfilling = false;
     }
 
-    /// Marks a rotating share of ids for an upstream lookup, to cover all in 30 days.
+    /// Marks a rotating share of ids for an upstream lookup, to cover all in one rescan period.
     fn recheck_present(&mut self, elapsed_s: u64, transfers: &mut Transfers) {
         let by_time = u64::MAX / FULL_RESCAN_PERIOD_S * elapsed_s.min(RESCAN_STEP_MAX_S);
         let by_count =
@@ -144,15 +110,15 @@ impl StateTracker {
         has_evicted: bool,
         ctx: &mut Context<'_>,
     ) -> bool {
-        let has_blocked = has_evicted || self.state(ctx.transfers).has_blocked;
-        if has_blocked {
-            self.state.has_blocked = false;
-            self.former_refusals = local_rejection_count(ctx.transfers);
+        let has_blocked = std::mem::take(&mut self.state.has_blocked);
+        self.state.is_backfilling |= has_blocked;
+        if has_blocked || has_evicted {
             ctx.coverage.clear();
-            ctx.retry(Mark::Blocked);
-            ctx.retry(Mark::Outdated);
+            for mark in [Mark::TooOldHere, Mark::Evictable, Mark::Blocked, Mark::Outdated] {
+                ctx.retry(mark);
+            }
         }
-        has_blocked
+        has_blocked || has_evicted
     }
 
     /// Sets the start of the gap-free live period, or `None` if the subscription is interrupted.
@@ -185,21 +151,14 @@ impl StateTracker {
     }
 }
 
-/// Retries the events that a side may have come to accept or serve without notice. That leaves out
-/// events that are too old, and the rejections of a store with a horizon, which reports its changes.
-fn expire_marks(ctx: &mut Context<'_>) {
-    [Mark::Withheld, Mark::Refused, Mark::Unlisted].into_iter().for_each(|mark| ctx.retry(mark));
-    let is_reported = ctx.transfers.horizon.is_some();
-    if !is_reported {
-        ctx.retry(Mark::Blocked);
-        ctx.retry(Mark::Outdated);
+/// Forgets all that either side may have changed without notice. Only rejections for age remain, and
+/// the profiles that a full store has evicted.
+fn expire(ctx: &mut Context<'_>) {
+    for mark in [Mark::Outdated, Mark::Blocked, Mark::Withheld, Mark::Refused, Mark::Unlisted] {
+        ctx.retry(mark);
     }
-    // A collector verifies a set only when it has no digest, or its oldest range has changed.
-    if !is_reported || ctx.strategy.effort_between_audits == CheckEffort::Brief {
-        ctx.coverage.forget_digests();
+    if ctx.transfers.horizon.as_ref().is_none_or(|horizon| !horizon.is_full()) {
+        ctx.retry(Mark::Evictable);
     }
-}
-
-fn local_rejection_count(transfers: &Transfers) -> u64 {
-    transfers.counts.blocked + transfers.counts.invalid
+    ctx.coverage.forget_digests();
 }

@@ -1,8 +1,8 @@
 //! The horizon: how far back a store accepts events. A mirror does not download what lies behind it.
 //!
 //! Retention differs by kind and author, and a filter cannot exclude either. A window is therefore
-//! cut where its shortest retention ends, and the older events that the store keeps get windows of
-//! their own, with the kinds or authors spelled out:
+//! cut at the retention of the kinds and authors that no rule names. The older events that the store
+//! keeps get windows of their own, with the kinds or authors spelled out:
 //!
 //! ```text
 //!                                         cut                 now
@@ -12,8 +12,8 @@
 //!   authors who are exempt      <----------|
 //! ```
 //!
-//! Authors with a shorter retention than everyone else cannot be left out. Their old events are
-//! downloaded once, and remembered as rejected.
+//! Kinds and authors with a shorter retention cannot be left out without listing all others. Their
+//! old events are downloaded once, and remembered as too old.
 //!
 //! The store may still hold events behind its horizon, for example from an import. A two-way mirror
 //! therefore compares everything behind the cut once more, only to upload.
@@ -28,6 +28,7 @@ use zeolite_client::ListLimits;
 use zeolite_policy::Retention;
 use zeolite_proto::{Filter, Kind, PubKey, Timestamp};
 
+use super::filter_people::short_hash;
 use super::span::Span;
 use super::window::Window;
 
@@ -36,7 +37,7 @@ use super::window::Window;
 #[derive(Clone, Debug)]
 pub struct Horizon {
     retention: Arc<Retention>,
-    watermark: Option<Timestamp>,
+    pub(in crate::machine) watermark: Option<Timestamp>,
 }
 
 impl Horizon {
@@ -44,11 +45,15 @@ impl Horizon {
         Self { retention, watermark }
     }
 
-    /// Whether the store may accept events that `earlier` ruled out.
-    pub(in crate::machine) fn is_beyond(&self, earlier: &Self) -> bool {
-        let has_same_rules =
-            Arc::ptr_eq(&self.retention, &earlier.retention) || self.retention == earlier.retention;
-        !has_same_rules || self.watermark < earlier.watermark
+    /// A hash of the retention rules. `None` if they are those of `earlier`, as long lists are slow to hash.
+    pub(in crate::machine) fn new_rules(&self, earlier: Option<&Self>) -> Option<u64> {
+        let is_same = earlier.is_some_and(|it| Arc::ptr_eq(&self.retention, &it.retention));
+        (!is_same).then(|| short_hash(format!("{:?}", self.retention.rules)))
+    }
+
+    /// Whether the store has reached its size limit.
+    pub(in crate::machine) fn is_full(&self) -> bool {
+        self.retention.bytes_max.is_some() && self.watermark.is_some()
     }
 
     /// Whether the store may evict an event of this kind, and then accept it again.
@@ -105,17 +110,17 @@ impl Cutoffs {
         };
         let author = groups.pop_if(is_one_group).map(|group| group[0]);
         let usual = self.oldest_accepted(&kinds, author.as_ref());
-        let since = usual.iter().copied().max().filter(|since| *since > window.span.since)?;
+        let since = self.cut_time(&kinds, &usual).filter(|since| *since > window.span.since)?;
 
         let older = usual.iter().map(|oldest| (*oldest, since));
         let mut kept = self.by_kind(window, filter, &kinds, older);
         for group in groups {
             let own = self.oldest_accepted(&kinds, group.first());
-            if own.iter().zip(&usual).all(|(own, usual)| own >= usual) {
+            if own.iter().zip(&usual).all(|(own, usual)| *own >= since.min(*usual)) {
                 continue;
             }
             let filter = filter.clone().authors(group);
-            let own_since = own.iter().copied().max()?.min(since);
+            let own_since = self.cut_time(&kinds, &own)?.min(since);
             if let Some(span) = span_between(own_since, since, window) {
                 kept.extend(
                     self.limits.split(&filter).iter().map(|chunk| window.kept(chunk, span)),
@@ -127,6 +132,12 @@ impl Cutoffs {
         let recent = Span::new(since, window.span.until).map(|span| window.over(span));
         let older = window.upload_only(span_between(0, since, window)?);
         Some(Cut { recent, kept, older })
+    }
+
+    /// The latest of the kinds' `cutoffs`, ignoring the kinds that rules name unless there are no others.
+    fn cut_time(&self, kinds: &[Kind], cutoffs: &[u64]) -> Option<u64> {
+        let is_unnamed = |kind: &Kind| !self.horizon.retention.names_kind(*kind);
+        kinds.iter().map(is_unnamed).zip(cutoffs).max().map(|(_, cutoff)| *cutoff)
     }
 
     /// Cuts all windows for downloading. The kept windows come last.

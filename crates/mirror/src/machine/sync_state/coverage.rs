@@ -8,7 +8,7 @@
 //! |---|---|---|---|
 //! | newest | each catch-up | from where the previous one ended | 1 in 400 |
 //! | recent | each audit | the last three days, in rotation | 1 in 50 |
-//! | past | each audit | the whole history, in rotation | all in 30 days |
+//! | past | each audit | the whole history, in rotation | all in 21 days |
 //!
 //! The [`Digest`]s of the chunks that were compared by NIP-77 are kept here too. They are
 //! dropped whenever the local side may lack an event that it had.
@@ -31,11 +31,13 @@ const RECENT_PERIOD_S: u64 = 3 * DAY_S;
 /// How long after its `created_at` an event may reach a relay, because of a slow signer or a wrong clock.
 const ARRIVAL_DELAY_MAX_S: u64 = 300;
 
-/// How long the `Past` rescan takes to read the whole history once.
-pub(in crate::machine) const FULL_RESCAN_PERIOD_S: u64 = 30 * DAY_S;
+/// How long the `Past` rescan takes to read the whole history once. A rejected event may first stay
+/// marked for eight days, and must still arrive within 30.
+pub(in crate::machine) const FULL_RESCAN_PERIOD_S: u64 = 21 * DAY_S;
 
-/// Caps the elapsed time in the `Past` rescan's budget, so that a long downtime does not cause one large read.
-pub(in crate::machine) const RESCAN_STEP_MAX_S: u64 = DAY_S / 6;
+/// Caps the elapsed time in the `Past` rescan's budget, so that a long downtime does not cause one
+/// large read. Daily runs get their full share.
+pub(in crate::machine) const RESCAN_STEP_MAX_S: u64 = DAY_S;
 
 /// How long a chunk's spans are kept after the chunk has left the filters.
 const UNUSED_CHUNK_TTL_S: u64 = 90 * DAY_S;
@@ -243,6 +245,9 @@ impl Coverage {
                 (events / 50).max(200),
             ),
             RescanTier::Past => {
+                // A kept window inherits spans without counting their events, so use its parent's count.
+                let parent = window.chunk.parent.and_then(|key| self.chunks.get(&key));
+                let events = events.max(parent.map_or(0, |parent| parent.events));
                 let share = events * elapsed_s.min(RESCAN_STEP_MAX_S) / FULL_RESCAN_PERIOD_S;
                 (0, covered.past_until, share.max(32))
             }

@@ -35,7 +35,7 @@ pub struct Record {
     pub(in crate::machine) reasons: BTreeMap<String, PackedIds>,
 }
 
-/// Concatenated ids of 32 bytes each.
+/// Concatenated ids of 32 bytes each, or their prefixes in [`IdLists`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::machine) struct PackedIds(#[serde(with = "base64_text")] pub Vec<u8>);
 
@@ -47,9 +47,11 @@ pub(in crate::machine) struct State {
     pub audited_at: Option<u64>,
     /// The Unix time at which remembered ids and the connection hints last expired.
     pub ids_since: Option<u64>,
-    /// The Unix time at which to retry superseded events, because a newer version may have expired.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub superseded_until: Option<u64>,
+    /// The store's latest horizon: a hash of its retention rules, and its eviction watermark.
+    pub retention: Option<u64>,
+    pub watermark: Option<u64>,
+    /// The next catch-up may bring events that the store used to reject.
+    pub is_backfilling: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connection_hints: Option<ConnectionHints>,
     /// The id prefix at which the next audit resumes checking upstream presence.
@@ -73,15 +75,16 @@ pub(in crate::machine) struct IdLists {
     #[serde(with = "base64_text")]
     pub refused: Vec<u8>,
     pub refused_sample: RejectionSample,
-    #[serde(with = "base64_text", skip_serializing_if = "Vec::is_empty")]
+    pub too_old_here: TooOld,
+    pub too_old_there: TooOld,
+    /// Uploads that release 0.2.3 took for too old, perhaps without sending them.
+    #[serde(with = "base64_text", skip_serializing)]
     pub too_old: Vec<u8>,
-    /// The latest message with which a relay rejected an event in `too_old`.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub too_old_reason: String,
+    #[serde(with = "base64_text")]
+    pub evictable: Vec<u8>,
     #[serde(with = "base64_text")]
     pub unlisted: Vec<u8>,
-    /// Ids for detecting upstream data loss. `None` in older files, whose `refused` has `unlisted`.
-    pub witnesses: Option<LossCanaries>,
+    pub witnesses: LossCanaries,
     #[serde(with = "base64_text")]
     pub withheld: Vec<u8>,
     /// A sample of `withheld` as full ids, so that they can be requested.
@@ -94,6 +97,10 @@ pub(in crate::machine) struct IdLists {
     #[serde(with = "base64_text", skip_serializing_if = "Vec::is_empty")]
     pub latest_uploads: Vec<u8>,
 }
+
+/// The events that one side has rejected for their age, and its latest message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::machine) struct TooOld(pub PackedIds, pub String);
 
 /// Public events that the upstream once had. If one is lost, private events may be lost too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

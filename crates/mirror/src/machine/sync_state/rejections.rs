@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use zeolite_proto::{Event, EventId, Kind, Timestamp};
 
-use super::coverage::FULL_RESCAN_PERIOD_S;
-use crate::machine::limits::CLOCK_SKEW_MAX;
+use crate::machine::limits::{CLOCK_SKEW_MAX, NEAR_FUTURE_S};
 use crate::machine::plan::filter_people::short_hash;
+use crate::machine::recent_ids::RecentIds;
 use crate::machine::results::verdict::{
     Evidence, LOCAL_REJECTIONS, Observation, UPLOAD_REJECTIONS,
 };
@@ -48,7 +48,7 @@ impl Rejected {
     /// Whether the event is dated in the near future, so that a relay may accept it later.
     pub(in crate::machine) fn is_early(&self, wall: Timestamp) -> bool {
         let ahead_s = self.created_at.saturating_sub(wall.0);
-        (CLOCK_SKEW_MAX.as_secs()..FULL_RESCAN_PERIOD_S).contains(&ahead_s)
+        (CLOCK_SKEW_MAX.as_secs()..NEAR_FUTURE_S).contains(&ahead_s)
     }
 }
 
@@ -134,9 +134,9 @@ impl RejectionSample {
         self.unlisted.take_if(|sampled| *sampled == id.0);
     }
 
-    /// Starts afresh, but keeps `unlisted` and the rejected events that match the predicate.
-    pub(in crate::machine) fn clear_except(&mut self, is_kept: impl Fn(&EventId) -> bool) {
-        self.retain(is_kept);
+    /// Starts afresh, but keeps `unlisted` and the rejected events that are in `kept`.
+    pub(in crate::machine) fn clear_except(&mut self, kept: &RecentIds) {
+        self.retain(|id| kept.contains(id));
         self.is_overturned = false;
     }
 

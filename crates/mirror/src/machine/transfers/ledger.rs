@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use zeolite_client::is_too_old;
 use zeolite_proto::EventId;
 
 use super::loss_detector::LossDetector;
@@ -11,7 +10,7 @@ use crate::machine::limits::{
     DISCOVERED_REJECTED_IDS_MAX, PRESENT_IDS_MAX, RECENT_IDS_MAX, REJECTED_IDS_MAX,
 };
 use crate::machine::recent_ids::RecentIds;
-use crate::machine::sync_state::record::IdLists;
+use crate::machine::sync_state::record::{IdLists, PackedIds, TooOld};
 use crate::machine::sync_state::rejections::RejectionSample;
 
 /// How long an ephemeral id is cached to prevent loops (in practice up to twice this). It far
@@ -37,8 +36,11 @@ pub(in crate::machine) enum Mark {
     Skipped,
     /// The upstream rejects the event, or accepts and silently drops it.
     Refused,
-    /// A relay rejects the event for its age, which only grows. The relay may be the `--into` one.
-    TooOld,
+    /// The local side, or the upstream, rejects the event for its age, which only grows.
+    TooOldHere,
+    TooOldThere,
+    /// The store has had this profile or list, so if the store is full and lacks it, it was evicted.
+    Evictable,
     /// The upstream has the event but does not list it, or has superseded or deleted it.
     Unlisted,
     /// The upstream accepted the event during this catch-up, on this connection.
@@ -56,10 +58,12 @@ pub(in crate::machine) enum Mark {
 }
 
 impl Mark {
-    /// The marks that are saved across restarts. `TooOld` is first, so that clearing them in order
-    /// empties the samples.
-    pub(in crate::machine) const PERSISTED: [Self; 6] = [
-        Self::TooOld,
+    /// The marks that are saved across restarts. Those for age are first, so that clearing them in
+    /// order empties the samples.
+    pub(in crate::machine) const PERSISTED: [Self; 8] = [
+        Self::TooOldHere,
+        Self::TooOldThere,
+        Self::Evictable,
         Self::Outdated,
         Self::Blocked,
         Self::Withheld,
@@ -82,7 +86,8 @@ pub(in crate::machine) struct Ledger {
     pub blocked_sample: RejectionSample,
     pub refused_sample: RejectionSample,
     pub withheld_sample: Vec<EventId>,
-    too_old_reason: String,
+    /// The latest reason for each mark that has one.
+    reasons: [String; MARK_COUNT],
     /// The latest uploads accepted by an upstream without NIP-77, oldest first, and a snapshot of
     /// them from the start of this connection. A relay that is rolled back loses these first.
     latest_uploads: Vec<EventId>,
@@ -128,10 +133,10 @@ impl Ledger {
     }
 
     pub(in crate::machine) fn clear(&mut self, mark: Mark) {
-        let is_too_old = |id: &EventId| self.marks[Mark::TooOld as usize].contains(id);
+        let ids = |mark: Mark| &self.marks[mark as usize];
         match mark {
-            Mark::Blocked => self.blocked_sample.clear_except(is_too_old),
-            Mark::Refused => self.refused_sample.clear_except(is_too_old),
+            Mark::Blocked => self.blocked_sample.clear_except(ids(Mark::TooOldHere)),
+            Mark::Refused => self.refused_sample.clear_except(ids(Mark::TooOldThere)),
             Mark::Unlisted => self.refused_sample.unlisted = None,
             Mark::Withheld => self.withheld_sample.clear(),
             _ => {}
@@ -140,20 +145,13 @@ impl Ledger {
         self.changes += u64::from(Mark::PERSISTED.contains(&mark));
     }
 
-    /// Records a relay's rejection, under `mark` unless it is for the event's age.
-    pub(super) fn mark_rejected(&mut self, id: &EventId, reason: &str, mark: Mark) {
-        if is_too_old(reason) {
-            reason.clone_into(&mut self.too_old_reason);
-            self.mark(id, Mark::TooOld);
-        } else {
-            self.mark(id, mark);
-        }
+    pub(super) fn mark_with_reason(&mut self, id: &EventId, mark: Mark, reason: &str) {
+        reason.clone_into(&mut self.reasons[mark as usize]);
+        self.mark(id, mark);
     }
 
-    /// The latest reason for `Mark::TooOld`, and the number of events with that mark, if any.
-    pub(in crate::machine) fn too_old(&self) -> Option<(&str, u64)> {
-        let events = self.count(Mark::TooOld);
-        (events > 0).then_some((&self.too_old_reason, events))
+    pub(in crate::machine) fn reason(&self, mark: Mark) -> String {
+        self.reasons[mark as usize].clone()
     }
 
     /// Expires old `Ephemeral` marks.
@@ -162,11 +160,12 @@ impl Ledger {
     }
 
     pub(in crate::machine) fn is_rejected_locally(&self, id: &EventId) -> bool {
-        self.has(id, Mark::Outdated) || self.has(id, Mark::Early) || self.is_blocked(id)
+        [Mark::Outdated, Mark::Evictable, Mark::Early].into_iter().any(|mark| self.has(id, mark))
+            || self.is_blocked(id)
     }
 
     pub(super) fn is_blocked(&self, id: &EventId) -> bool {
-        self.has(id, Mark::Blocked) || self.has(id, Mark::TooOld)
+        self.has(id, Mark::Blocked) || self.has(id, Mark::TooOldHere)
     }
 
     /// Whether the event's absence from the upstream has a known reason.
@@ -176,7 +175,7 @@ impl Ledger {
 
     /// Whether another upload of this event is expected to change nothing.
     pub(super) fn is_upload_final(&self, id: &EventId) -> bool {
-        self.has(id, Mark::Refused) || self.has(id, Mark::TooOld) || self.has(id, Mark::Unlisted)
+        [Mark::Refused, Mark::TooOldThere, Mark::Unlisted].into_iter().any(|it| self.has(id, it))
     }
 
     /// Records that the upstream does not have an event that it has accepted.
@@ -287,15 +286,19 @@ impl Ledger {
 
     /// Exports the part of the ledger that is saved across restarts.
     pub(in crate::machine) fn to_saved_lists(&self) -> IdLists {
+        let ids = |mark: Mark| self.marks[mark as usize].to_bytes();
+        let too_old = |mark: Mark| TooOld(PackedIds(ids(mark)), self.reason(mark));
         IdLists {
-            outdated: self.marks[Mark::Outdated as usize].to_bytes(),
-            withheld: self.marks[Mark::Withheld as usize].to_bytes(),
-            blocked: self.marks[Mark::Blocked as usize].to_bytes(),
-            refused: self.marks[Mark::Refused as usize].to_bytes(),
-            too_old: self.marks[Mark::TooOld as usize].to_bytes(),
-            too_old_reason: self.too_old_reason.clone(),
-            unlisted: self.marks[Mark::Unlisted as usize].to_bytes(),
-            witnesses: Some(self.losses.save()),
+            outdated: ids(Mark::Outdated),
+            withheld: ids(Mark::Withheld),
+            blocked: ids(Mark::Blocked),
+            refused: ids(Mark::Refused),
+            too_old_here: too_old(Mark::TooOldHere),
+            too_old_there: too_old(Mark::TooOldThere),
+            too_old: Vec::new(),
+            evictable: ids(Mark::Evictable),
+            unlisted: ids(Mark::Unlisted),
+            witnesses: self.losses.save(),
             blocked_sample: self.blocked_sample.clone(),
             refused_sample: self.refused_sample.clone(),
             withheld_sample: self.withheld_sample.iter().flat_map(|id| id.0).collect(),
@@ -309,12 +312,16 @@ impl Ledger {
         self.marks[Mark::Withheld as usize].extend_from_bytes(&lists.withheld);
         self.marks[Mark::Blocked as usize].extend_from_bytes(&lists.blocked);
         self.marks[Mark::Refused as usize].extend_from_bytes(&lists.refused);
-        self.marks[Mark::TooOld as usize].extend_from_bytes(&lists.too_old);
-        self.too_old_reason.clone_from(&lists.too_old_reason);
-        self.marks[Mark::Unlisted as usize].extend_from_bytes(&lists.unlisted);
-        if let Some(witnesses) = &lists.witnesses {
-            self.losses.restore(witnesses);
+        self.marks[Mark::Refused as usize].extend_from_bytes(&lists.too_old);
+        for (mark, TooOld(ids, reason)) in
+            [(Mark::TooOldHere, &lists.too_old_here), (Mark::TooOldThere, &lists.too_old_there)]
+        {
+            self.marks[mark as usize].extend_from_bytes(&ids.0);
+            self.reasons[mark as usize].clone_from(reason);
         }
+        self.marks[Mark::Evictable as usize].extend_from_bytes(&lists.evictable);
+        self.marks[Mark::Unlisted as usize].extend_from_bytes(&lists.unlisted);
+        self.losses.restore(&lists.witnesses);
         self.blocked_sample = lists.blocked_sample.clone();
         self.refused_sample = lists.refused_sample.clone();
         let sample = lists.withheld_sample.as_chunks().0.iter().take(WITHHELD_SAMPLE_MAX);

@@ -1,6 +1,6 @@
 //! Selects local events for upload, and interprets the upstream's responses.
 
-use zeolite_client::{UploadEvent, UploadOutcome, UploadReason, prefix};
+use zeolite_client::{UploadEvent, UploadOutcome, UploadReason, is_too_old, prefix};
 use zeolite_proto::{Event, EventId, Timestamp};
 
 use super::read_back::DROPPED;
@@ -220,11 +220,9 @@ impl Transfers {
             return self.ledger.mark_dropped(&event.id);
         }
         // A restore saves its own list for each reason, which expire together.
-        if self.delivery.is_some() {
-            self.ledger.mark(&event.id, Mark::Refused);
-        } else {
-            self.ledger.mark_rejected(&event.id, reason, Mark::Refused);
-        }
+        let is_lasting = is_too_old(reason) && self.delivery.is_none();
+        let mark = if is_lasting { Mark::TooOldThere } else { Mark::Refused };
+        self.ledger.mark_with_reason(&event.id, mark, reason);
         self.ledger.refused_sample.add(event, reason, wall);
     }
 

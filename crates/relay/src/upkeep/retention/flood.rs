@@ -100,6 +100,9 @@ pub(super) struct Floods {
     series: (u64, u64),
     /// Events up to this `Seq` were accepted as normal traffic.
     accepted_through: u64,
+    /// The latest `created_at` of any flood, evicted or not, until the watermark has passed it.
+    #[serde(default)]
+    dated_through: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,6 +178,16 @@ impl Floods {
         self.list.clear();
     }
 
+    /// Whether an upstream may hold a flood that is newer than the oldest stored history.
+    pub(super) fn may_return(&self) -> bool {
+        self.dated_through.is_some() || !self.list.is_empty()
+    }
+
+    /// Records the eviction watermark. A flood behind it would be evicted by age if it returned.
+    pub(super) fn on_watermark(&mut self, watermark: Option<Timestamp>) {
+        self.dated_through.take_if(|date| Some(Timestamp(*date)) <= watermark);
+    }
+
     /// Forgets floods that extend beyond `last`, for example after restoring an older backup.
     pub(super) fn truncate(&mut self, last: Seq) {
         self.list.retain(|flood| flood.seqs.1 <= last.0);
@@ -247,6 +260,7 @@ impl Floods {
     /// Records a flood. `time` is `None` if it is backdated, and so can never become normal
     /// traffic.
     fn add(&mut self, flood: Flood, time: Option<u64>) {
+        self.dated_through = self.dated_through.max(Some(flood.dates.1));
         let (since, until) = self.series;
         match time {
             Some(time) if time > until.saturating_add(BURST_S_MAX) => self.series = (time, time),

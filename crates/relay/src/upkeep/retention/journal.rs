@@ -113,6 +113,13 @@ impl Journal {
         ImportGuard(Arc::clone(self))
     }
 
+    /// Like [`Self::begin_import`], for the history that a mirror fetches after a limit or rule was relaxed.
+    /// Returns `None` if that may include an evicted flood, which as an import would displace the history.
+    pub(crate) fn begin_backfill(self: &Arc<Self>) -> Option<ImportGuard> {
+        let may_be_flood = self.state.lock().record.floods.may_return();
+        (!may_be_flood).then(|| self.begin_import())
+    }
+
     pub(crate) fn is_synced(&self, mirror: &str) -> bool {
         let state = self.state.lock();
         self.has_unrecorded_mirrors

@@ -173,6 +173,7 @@ impl RetentionThread {
                 .reach
                 .shrinkage_warning(self.policy.current().floor, clock::steady());
             self.metrics.problems.set(Condition::HistoryShrinking, loss);
+            state.evictor.record.floods.on_watermark(self.policy.current().floor);
             journal.update(&state.evictor.record);
             journal.save();
         }

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use zeolite_client::is_rare;
+
 use crate::machine::plan::horizon::Cut;
 use crate::machine::plan::span::Spans;
 use crate::machine::plan::window::{Role, Window};
@@ -97,8 +99,9 @@ impl Queue {
         for window in cut.kept.into_iter().chain(dir.is_up().then_some(cut.older)) {
             let changed = changed.within(window.span);
             if !changed.is_empty() {
-                let task = CompareTask::new(window, false);
-                self.waiting.push_back(CompareTask { changed: Some(changed), ..task });
+                // A set of rare kinds is nearly empty, and listing all of it saves a request of 30 kB.
+                let changed = Some(changed).filter(|_| !is_rare(&window.chunk.filter));
+                self.waiting.push_back(CompareTask { changed, ..CompareTask::new(window, false) });
             }
         }
         cut.recent

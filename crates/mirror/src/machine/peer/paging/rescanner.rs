@@ -12,12 +12,14 @@ pub(super) struct Rescanner {
     /// The part of the span not read yet.
     rest: Option<Span>,
     budget: usize,
+    /// The lowest limit for a page. A few hidden events can empty a small page, which mimics the end.
+    limit_min: usize,
     is_budget_spent: bool,
 }
 
 impl Rescanner {
     pub(super) fn new(span: Span, budget: usize) -> Self {
-        Self { rest: Some(span), budget, is_budget_spent: false }
+        Self { rest: Some(span), budget, limit_min: (budget / 2).min(16), is_budget_spent: false }
     }
 
     pub(super) fn rest(&self) -> Option<Span> {
@@ -28,7 +30,7 @@ impl Rescanner {
     pub(super) fn next(&self, usual: usize) -> Option<(Span, usize)> {
         self.rest
             .filter(|_| !self.is_budget_spent)
-            .map(|rest| (rest, self.budget.min(usual).max(2)))
+            .map(|rest| (rest, self.budget.max(self.limit_min).min(usual).max(2)))
     }
 
     /// Handles a page. Returns the timestamp of a possibly truncated second that it skips.

@@ -52,7 +52,7 @@ fn random_event(factory: &mut Factory, rng: &mut TestRng) -> Event {
 }
 
 #[test]
-fn cut_windows_match_all_accepted_events_and_no_others_of_unnamed_authors() {
+fn cut_windows_match_all_accepted_events_and_no_others_of_unnamed_kinds_and_authors() {
     for_seeds(100, |rng| {
         let mut factory = Factory::unsigned(1);
         let key = |author| PubKey::from_hex(&factory.pubkey(author)).expect("a key");
@@ -72,7 +72,7 @@ fn cut_windows_match_all_accepted_events_and_no_others_of_unnamed_authors() {
             let is_requested = filters.iter().any(|filter| filter.matches(event.view()));
             let is_matched = filter.matches(event.view());
             let is_wanted = is_matched && !retention.refuses(event.view(), NOW, watermark);
-            let is_named = event.pubkey() != authors[AUTHORS];
+            let is_named = event.pubkey() != authors[AUTHORS] || retention.names_kind(event.kind());
             assert!(
                 is_requested == is_wanted || (is_requested && is_matched && is_named),
                 "{event:?}"

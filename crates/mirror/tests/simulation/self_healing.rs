@@ -1,0 +1,241 @@
+//! The sync state is only a cache: whatever changes unannounced, daily runs soon give what a mirror
+//! without any sync state would transfer.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use serde_json::Value;
+use zeolite_mirror::{Direction, End, Machine, Mode, Settings};
+use zeolite_policy::{Retention, RetentionRule};
+use zeolite_proto::{Event, EventId, Filter, Timestamp};
+use zeolite_testkit::{Factory, TestRng, for_seeds_including};
+
+use crate::simulator::{START_TIME, Simulator};
+use crate::store::{Store, parse};
+use crate::support::{HOUR, history, ids, mirror, once};
+use crate::upstream_behaviour::Behaviour;
+
+const DAY_S: u64 = 86_400;
+const DAY: Duration = Duration::from_secs(DAY_S);
+
+/// Seeds that have exposed a bug.
+const REGRESSION_SEEDS: [u64; 3] = [14, 2_487_812_654, 2_310_615_225];
+
+/// Notes, reactions, rare kinds, deletions, and competing versions of profiles and articles. Some
+/// expire, but all before `calm_day`.
+fn random_events(calm_day: u64, rng: &mut TestRng) -> Vec<Event> {
+    let mut factory = Factory::unsigned(31);
+    let mut events: Vec<Event> = Vec::new();
+    for number in 0..60 {
+        let kind = *[0, 0, 1, 1, 1, 5, 7, 7, 7, 4_321, 17_777, 30_023].choose(rng).expect("some");
+        let draft = factory.draft(rng.random_range(0..3)).kind(kind).content(&number.to_string());
+        let mut draft = draft.at(START_TIME - rng.random_range(0..90 * DAY_S));
+        if let Some(target) = events.choose(rng).filter(|_| kind == 5) {
+            draft = draft.tag(&["e", &target.id().to_string()]);
+        } else if rng.random_ratio(1, 5) {
+            let expiration = START_TIME + rng.random_range(0..calm_day * DAY_S);
+            draft = draft.tag(&["expiration", &expiration.to_string()]);
+        }
+        events.push(parse(&draft.build()));
+    }
+    events
+}
+
+fn random_retention(events: &[Event], rng: &mut TestRng) -> Arc<Retention> {
+    let mut age_s_max = || Some(rng.random_range(1..90) * DAY_S);
+    let kinds = |kind: &str| vec![kind.parse().expect("a kind")];
+    let authors = [events[0].pubkey()].into();
+    let mut rules = vec![
+        RetentionRule { authors, age_s_max: age_s_max(), ..RetentionRule::default() },
+        RetentionRule { kinds: kinds("7"), age_s_max: age_s_max(), ..RetentionRule::default() },
+        RetentionRule { kinds: kinds("0"), age_s_max: age_s_max(), ..RetentionRule::default() },
+        RetentionRule { age_s_max: age_s_max(), ..RetentionRule::default() },
+    ];
+    rules.retain(|_| rng.random_ratio(1, 3));
+    Arc::new(Retention {
+        rules,
+        bytes_max: rng.random_bool(0.5).then_some(1),
+        ..Retention::default()
+    })
+}
+
+/// Changes a store, its rules, its plugin or the upstream, and tells the mirror nothing.
+fn change(simulator: &mut Simulator<'_>, events: &[Event]) {
+    let Simulator { local, upstream, rng, .. } = simulator;
+    let share = *[0.0, 0.05, 0.3, 1.0].choose(rng).expect("four");
+    let some: Vec<&Event> = events.iter().filter(|_| rng.random_bool(share)).collect();
+    let some_ids = ids(some.iter().copied());
+    let store = if rng.random() { &mut local.store } else { &mut upstream.store };
+    match rng.random_range(0..10) {
+        0..2 => some.iter().for_each(|event| _ = store.publish(event)),
+        2 => some_ids.iter().for_each(|id| store.remove(id)),
+        3 => store.blocked.extend(some_ids),
+        // A few admissions among many rejections escape the mirror's samples.
+        4 => {
+            let admitted = events.iter().filter(|_| rng.random_ratio(1, 10));
+            admitted.for_each(|event| _ = store.blocked.remove(&event.id()));
+        }
+        5 => local.store.retention = random_retention(events, rng),
+        6 => {
+            // A single retention pass with other rules.
+            let rules = std::mem::replace(&mut store.retention, random_retention(events, rng));
+            store.expire_at(store.now);
+            store.retention = rules;
+        }
+        7 => {
+            let watermark = Timestamp(START_TIME - rng.random_range(1..90) * DAY_S);
+            local.store.watermark = rng.random_bool(0.5).then_some(watermark);
+        }
+        8 => upstream.behaviour.hidden = some_ids,
+        _ => upstream.behaviour.silently_dropped = some_ids,
+    }
+}
+
+/// Runs the mirror on this day, a little late, as cron might.
+fn run_on(day: u32, simulator: &mut Simulator<'_>) {
+    let start = DAY * day + Duration::from_secs(simulator.rng.random_range(0..60));
+    let settings = simulator.machine.settings().clone();
+    if settings.once {
+        simulator.restart(settings, start - simulator.now());
+    }
+    for store in [&mut simulator.local.store, &mut simulator.upstream.store] {
+        store.expire_at(START_TIME + start.as_secs());
+    }
+    simulator.machine.set_horizon(simulator.local.store.horizon());
+    simulator.run(DAY * (day + 1));
+}
+
+fn contents(simulator: &Simulator<'_>) -> [HashSet<EventId>; 2] {
+    let held = |store: &Store| {
+        let mut events = store.query(&Filter::new());
+        // A full store would only evict these again.
+        let is_full = store.watermark.is_some() && store.retention.bytes_max.is_some();
+        events.retain(|event| !(is_full && Retention::outlives_watermark(event.kind())));
+        ids(&events)
+    };
+    [held(&simulator.local.store), held(&simulator.upstream.store)]
+}
+
+#[test]
+fn daily_runs_give_what_a_mirror_without_sync_state_would() {
+    for_seeds_including(&REGRESSION_SEEDS, 60, |rng| {
+        let has_negentropy = rng.random_ratio(4, 5);
+        let settings = Settings {
+            dir: *[Direction::Down, Direction::Both, Direction::Up].choose(rng).expect("three"),
+            mode: if has_negentropy { Mode::Auto } else { Mode::Req },
+            once: rng.random_ratio(3, 4),
+            audit_s: DAY_S / 2,
+            ..Settings::default()
+        };
+        let calm_day = rng.random_range(2..10);
+        let events = random_events(calm_day.into(), rng);
+        let theirs: Vec<_> = events.iter().filter(|_| rng.random_bool(0.6)).cloned().collect();
+        let mut simulator = mirror(settings.clone(), Behaviour::default(), &theirs, rng);
+        if simulator.rng.random_ratio(1, 4) {
+            simulator.make_machine = Machine::visiting;
+        }
+        if simulator.rng.random() {
+            simulator.local.store.blocked = ids(events.iter().filter(|it| it.kind().0 != 0));
+        }
+        let ours = events.iter().filter(|_| simulator.rng.random_bool(0.3));
+        ours.for_each(|event| _ = simulator.local.store.publish(event));
+        for day in 0..calm_day {
+            for _ in 0..simulator.rng.random_range(0..5) {
+                change(&mut simulator, &events);
+            }
+            run_on(day, &mut simulator);
+        }
+        (0..3).for_each(|_| change(&mut simulator, &events));
+        let last_day = calm_day - 1 + if has_negentropy { 8 } else { 30 };
+        (calm_day..=last_day).for_each(|day| run_on(day, &mut simulator));
+
+        let healed = contents(&simulator);
+        simulator.restart(Settings { full: true, once: true, ..settings.clone() }, Duration::ZERO);
+        simulator.machine.set_horizon(simulator.local.store.horizon());
+        simulator.end();
+        let full = contents(&simulator);
+        let is_missed = |event: &&Event| {
+            (0..2)
+                .any(|side| full[side].contains(&event.id()) != healed[side].contains(&event.id()))
+        };
+        let missed: Vec<_> = events.iter().filter(is_missed).collect();
+        assert!(missed.is_empty(), "{:?} {:?}: {missed:?}", settings.dir, settings.mode);
+    });
+}
+
+/// The history is too long for the samples to cover it.
+#[test]
+fn daily_runs_without_nip_77_heal_a_long_history_in_thirty_days() {
+    let events = history(3_000, 3_600, &[1]);
+    let lost = ids(events.iter().step_by(100));
+    for dir in [Direction::Down, Direction::Up] {
+        let rng = &mut TestRng::seed_from_u64(1);
+        let settings = Settings { dir, ..once() };
+        let mut simulator = mirror(settings, Behaviour::without_negentropy(), &events, rng);
+        events.iter().for_each(|event| _ = simulator.local.store.publish(event));
+        run_on(0, &mut simulator);
+        let Simulator { local, upstream, .. } = &mut simulator;
+        let store = if dir == Direction::Up { &mut upstream.store } else { &mut local.store };
+        lost.iter().for_each(|id| store.remove(id));
+        (1..=30).for_each(|day| run_on(day, &mut simulator));
+        assert_eq!(simulator.missing_counts(&Filter::new()), (0, 0), "{dir:?}");
+    }
+}
+
+/// The relay applies `limit` before it leaves out hidden events, so some small pages are empty.
+#[test]
+fn audits_reach_the_events_behind_a_few_hidden_ones() {
+    for visible in 24..36 {
+        let mut events = history(visible + 5, 3_600, &[1]);
+        events.sort_by_key(Event::created_at);
+        let rng = &mut TestRng::seed_from_u64(1);
+        let settings = Settings { mode: Mode::Req, audit_s: DAY_S / 2, ..Settings::default() };
+        let mut simulator = mirror(settings, Behaviour::default(), &events[1..], rng);
+        run_on(0, &mut simulator);
+        simulator.upstream.behaviour.hidden = ids(&events[1..5]);
+        (1..5).for_each(|day| run_on(day, &mut simulator));
+        simulator.upstream.store.publish(&events[0]);
+        (5..35).for_each(|day| run_on(day, &mut simulator));
+        assert!(simulator.local.store.get(&events[0].id()).is_some(), "{visible}");
+    }
+}
+
+#[test]
+fn profile_that_the_upstream_has_lost_is_uploaded_again_by_a_full_store() {
+    let profile = history(1, 1, &[0]);
+    let rng = &mut TestRng::seed_from_u64(1);
+    let settings = Settings { dir: Direction::Both, ..once() };
+    let mut simulator = mirror(settings, Behaviour::default(), &profile, rng);
+    simulator.local.store.retention =
+        Arc::new(Retention { bytes_max: Some(1), ..Retention::default() });
+    simulator.local.store.watermark = Some(Timestamp(START_TIME - DAY_S));
+    run_on(0, &mut simulator);
+    simulator.upstream.store.remove(&profile[0].id());
+    run_on(1, &mut simulator);
+    assert!(simulator.upstream.store.get(&profile[0].id()).is_some());
+}
+
+/// Release 0.2.3 listed events as too old that it had never sent.
+#[test]
+fn uploads_that_an_older_release_took_for_too_old_are_retried_within_eight_days() {
+    let events = history(300, 10, &[1]);
+    let rng = &mut TestRng::seed_from_u64(1);
+    let settings = Settings { dir: Direction::Up, ..once() };
+    let behaviour = Behaviour { refused: ids(&events), ..Behaviour::default() };
+    let mut simulator = mirror(settings.clone(), behaviour, &[], rng);
+    events.iter().for_each(|event| _ = simulator.local.store.publish(event));
+    assert_eq!(simulator.end(), End::Converged);
+
+    let mut record = serde_json::to_value(simulator.machine.record()).expect("JSON");
+    record["ids"]["too_old"] = std::mem::replace(&mut record["ids"]["refused"], Value::from(""));
+    record["ids"]["refused_sample"]["ids"] = serde_json::json!({});
+    simulator.restart(settings.clone(), HOUR);
+    simulator.machine = Machine::new(settings, 0);
+    simulator.machine.resume(serde_json::from_value(record).expect("a record"));
+    simulator.upstream.behaviour.refused.clear();
+    (1..=8).for_each(|day| run_on(day, &mut simulator));
+    assert_eq!(simulator.missing_counts(&Filter::new()), (0, 0));
+}
