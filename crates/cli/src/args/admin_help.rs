@@ -44,6 +44,10 @@ Methods that ban, block or allow, and those that undo them, accept several entri
 reason. They are saved as one change, up to the first entry that is rejected. Put quotes around
 text that contains spaces.
 
+With - in place of the entries, they read a list from standard input, and change nothing unless
+all of it is valid. It may be one entry per line with # comments, a JSON array, or the output of a
+list method, whose reasons take precedence over yours.
+
 SINCE and UNTIL are dates, or ages such as 2h or 30min, and refer to when an event arrived.
 deleteeventsfrom keeps members' events and established profiles and lists; preview it with
 --dry-run.
@@ -70,5 +74,5 @@ it goes to the listen address, by default ws://127.0.0.1:7447.
 Examples:
   zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey npub1... spam
   zeolite-relay admin --config /etc/zeolite/relay.toml unallowpubkey npub1...
-  xargs zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey < keys.txt
+  zeolite-relay admin --config /etc/zeolite/relay.toml banpubkey - spam < keys.txt
   zeolite-relay admin --url wss://relay.example --key ./admin.key listbannedpubkeys";

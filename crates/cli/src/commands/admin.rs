@@ -1,10 +1,13 @@
 //! `admin`: sends a NIP-86 request to a running relay, either through its control socket or over
 //! HTTP, signed with the operator's key (NIP-98).
 
+mod list;
+mod list_input;
+
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
@@ -16,6 +19,7 @@ use zeolite_policy::{FollowUp, Moderation, encode_requests, manage};
 use zeolite_proto::Kind;
 use zeolite_settings::read;
 
+use self::list_input::Entry;
 use super::invite::describe_invitation;
 use super::{Exit, running_relay, terminal};
 use crate::args::AdminArgs;
@@ -33,78 +37,55 @@ const HTTP_AUTH_KIND: Kind = Kind(27_235);
 /// One less than the minimum length of an invite code, so that the two can't be confused.
 const LIFETIME_CHARS_MAX: usize = 11;
 
-/// Keeps a batch below the relay's limit of 1 MiB per request, at 67 bytes per key.
-const BATCH_ENTRIES_MAX: usize = 10_000;
+/// With more arguments than this, the list probably comes from `xargs`, which may have split it.
+const TYPED_PARAMS_MAX: usize = 100;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let relay = AdminTarget::find(args, config)?;
-    let requests = encode_requests(&args.method, &params_with_code(args));
-    let requests = requests.map_err(anyhow::Error::msg)?;
-    match &requests[..] {
-        [params] => send(&relay, args, params)?,
-        entries => send_list(&relay, args, entries)?,
+    let method = &args.method;
+    let entries = match args.params.split_first() {
+        Some((first, rest)) if first == "-" && list_input::field_of(method).is_some() => {
+            let entries = list::read_stdin(method, rest);
+            let entries = entries.context("cannot use the list, so nothing was changed")?;
+            if !args.dry_run {
+                list::check(&relay, method, &entries)?;
+            }
+            entries
+        }
+        _ => match &entries_in_arguments(args)?[..] {
+            [entry] => return send(&relay, args, &entry.params).map(|()| Exit::Done),
+            entries => entries.to_vec(),
+        },
+    };
+    if args.dry_run {
+        list::preview(&relay, method, &entries)?;
+    } else {
+        list::apply(&relay, method, &entries)?;
     }
     Ok(Exit::Done)
 }
 
-/// Sends a list in batches, and prints the response to each entry. `entries` holds the parameters
-/// for each, which differ only in the first.
-fn send_list(relay: &AdminTarget, args: &AdminArgs, entries: &[Vec<Value>]) -> anyhow::Result<()> {
-    let all = entries.len();
-    let stopped_at = |done: usize| {
-        format!("stopped at entry {} of {all}; the remaining entries were not applied", done + 1)
-    };
-    let (mut done, mut failed) = (0, 0);
-    for chunk in entries.chunks(BATCH_ENTRIES_MAX) {
-        let batch = if args.dry_run { Ok(None) } else { send_batch(relay, &args.method, chunk) };
-        let Some(batch) = batch.with_context(|| stopped_at(done))? else {
-            for params in chunk {
-                send(relay, args, params).with_context(|| stopped_at(done))?;
-                done += 1;
-            }
-            continue;
-        };
-        for response in batch["applied"].as_array().into_iter().flatten() {
-            done += 1;
-            if let Some(Success { result, message }) = Success::from_response(response) {
-                print(result)?;
-                message.into_iter().for_each(terminal::say);
-            } else {
-                failed += 1;
-                let why = response["error"].as_str().unwrap_or_default();
-                terminal::print_error(format_args!("entry {done} of {all}: {why}"));
-            }
+fn entries_in_arguments(args: &AdminArgs) -> anyhow::Result<Vec<Entry>> {
+    let requests = encode_requests(&args.method, &params_with_code(args)).map_err(|why| {
+        if args.params.len() <= TYPED_PARAMS_MAX {
+            return anyhow!(why);
         }
-        if let Some(events) = batch["events"].as_u64() {
-            terminal::say(format_args!("{events} events are being removed"));
-        }
-        if let Some(why) = batch["rejected"].as_str() {
-            bail!("{}: {why}", stopped_at(done));
-        }
-    }
-    ensure!(failed == 0, "all {all} entries were saved, but {failed} of them failed; see above");
-    Ok(())
-}
-
-/// Returns `None` if the relay rejects the whole batch, as older releases and other relays do.
-fn send_batch(
-    relay: &AdminTarget,
-    method: &str,
-    entries: &[Vec<Value>],
-) -> anyhow::Result<Option<Value>> {
-    let mut params = vec![json!(method), entries.iter().map(|params| params[0].clone()).collect()];
-    params.extend_from_slice(&entries[0][1..]);
-    let reply = relay.call(&json!({ "method": "batch", "params": params }))?;
-    Ok(reply.ok().map(|success| success.result).filter(|result| result["applied"].is_array()))
+        anyhow!(
+            "{why}. Any other part of the list that xargs passes separately does apply; to check a \
+             whole list first, use `admin {} - < FILE`",
+            args.method
+        )
+    })?;
+    let all = requests.len();
+    let entry = |(nth, params)| Entry { place: format!("entry {nth} of {all}"), params };
+    Ok((1..).zip(requests).map(entry).collect())
 }
 
 /// Sends one request and prints the response.
 fn send(relay: &AdminTarget, args: &AdminArgs, params: &[Value]) -> anyhow::Result<()> {
     let request = json!({ "method": args.method, "params": params });
-    // Try the request on an empty local policy to learn its side effect. `None` if that fails.
-    let follow_up = manage(&mut Moderation::default(), request.to_string().as_bytes()).ok();
     if args.dry_run {
         let effects = relay.call(&dry_run_request(&request))?;
         let effects = effects.map_err(|reason| anyhow!("{reason}; nothing was changed"))?.result;
@@ -113,7 +94,7 @@ fn send(relay: &AdminTarget, args: &AdminArgs, params: &[Value]) -> anyhow::Resu
         }
         terminal::print(format_args!("{} events would be removed", effects["events"]))?;
         print_breakdown(&effects)?;
-        if matches!(follow_up, Some(FollowUp::Disconnect(_))) {
+        if matches!(follow_up(&request), Some(FollowUp::Disconnect(_))) {
             terminal::print(format_args!(
                 "{} connections would be closed",
                 effects["connections"]
@@ -121,9 +102,7 @@ fn send(relay: &AdminTarget, args: &AdminArgs, params: &[Value]) -> anyhow::Resu
         }
         return Ok(());
     }
-    let is_ban = matches!(follow_up, Some(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_)));
-    // Ignore a rejected dry run: other relays lack `dryrun`, and the ban reports its own errors.
-    let effects = if is_ban { relay.call(&dry_run_request(&request))?.ok() } else { None };
+    let effects = preview_ban(relay, &request)?;
     let Success { result, message } = relay.call(&request)?.map_err(anyhow::Error::msg)?;
     if args.method == "createclaim" {
         return print_invitation(relay, result.as_str().or(params.first().and_then(Value::as_str)));
@@ -132,10 +111,24 @@ fn send(relay: &AdminTarget, args: &AdminArgs, params: &[Value]) -> anyhow::Resu
     if let Some(message) = message {
         terminal::say(message);
     }
-    if let Some(events) = effects.and_then(|effects| effects.result["events"].as_u64()) {
+    if let Some(events) = effects["events"].as_u64() {
         terminal::say(format_args!("{events} events are being removed"));
     }
     Ok(())
+}
+
+/// Tries the request on an empty local policy to learn its side effect. `None` if that fails.
+fn follow_up(request: &Value) -> Option<FollowUp> {
+    manage(&mut Moderation::default(), request.to_string().as_bytes()).ok()
+}
+
+/// The effects of a ban, or null for any other request.
+fn preview_ban(relay: &AdminTarget, request: &Value) -> anyhow::Result<Value> {
+    if !matches!(follow_up(request), Some(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_))) {
+        return Ok(Value::Null);
+    }
+    // Ignore a rejected dry run: other relays lack `dryrun`, and the ban reports its own errors.
+    Ok(relay.call(&dry_run_request(request))?.map(|effects| effects.result).unwrap_or_default())
 }
 
 /// Prints a dry run's event counts by kind, author and exemption reason, where present.

@@ -11,6 +11,9 @@ use crate::network::Network;
 /// A word with at least this many hex digits is assumed to be a (possibly mistyped) key or id.
 const MISTYPED_HEX_DIGITS_MIN: usize = 48;
 
+/// A word of this many hex digits and nothing else is no date, number or English word.
+const CUT_OFF_HEX_DIGITS_MIN: usize = 11;
+
 /// Fails if [`manage`](super::manage) would ignore a parameter, or mistake a second key, id or IP
 /// address for the reason. Unknown methods are not checked.
 pub fn check_params(method: &str, params: &[Value]) -> Result<(), String> {
@@ -51,6 +54,14 @@ pub fn encode_requests(method: &str, typed: &[String]) -> Result<Vec<Vec<Value>>
     let parameter = find_method(method).and_then(|method| method.scope.parameter());
     let is_subject = |text: &&String| parameter.is_some_and(|subject| looks_like(subject, text));
     let (subjects, rest) = typed.split_at(1 + further.iter().take_while(is_subject).count());
+    if let (Some(Key | Id), [reason]) = (parameter, rest)
+        && may_be_cut_off(reason, subjects.len())
+    {
+        return Err(
+            "the last argument looks like a key or id that is cut off, so none was sent; if it is the \
+             reason, add a word to it".to_owned()
+        );
+    }
     let mut requests = Vec::new();
     for (at, subject) in subjects.iter().enumerate() {
         let params = encode_params(method, &[std::slice::from_ref(subject), rest].concat());
@@ -73,6 +84,14 @@ fn params_max(method: &Method) -> usize {
         Replicated(RoleId) if method.name == "deleterole" => 1,
         Replicated(RoleId) => 5,
     }
+}
+
+/// Whether a word that follows this many keys or ids may be the start of another one.
+fn may_be_cut_off(word: &str, subjects: usize) -> bool {
+    let is_hex = !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_mixed = word.contains(char::is_numeric) && word.contains(char::is_alphabetic);
+    let is_short_start = (is_hex && is_mixed) || (!word.is_empty() && "npub".starts_with(word));
+    (is_hex && word.len() >= CUT_OFF_HEX_DIGITS_MIN) || (subjects > 1 && is_short_start)
 }
 
 /// Whether `text` looks like a (possibly mistyped) value of this type, rather than a reason.
@@ -133,6 +152,20 @@ mod tests {
             typed[rng.random_range(0..keys.len())].remove(rng.random_range(5..50));
             assert!(encode_requests("banpubkey", &typed).is_err(), "{typed:?}");
         });
+    }
+
+    #[test]
+    fn cut_off_last_key_is_not_a_reason() {
+        let key = PubKey([0x2f; 32]);
+        let with_last = |last: &str| {
+            encode_requests("banpubkey", &[key.to_string(), key.to_string(), last.to_owned()])
+        };
+        for whole in [key.to_string(), key.to_npub()] {
+            (2..whole.len()).for_each(|end| assert!(with_last(&whole[..end]).is_err(), "{end}"));
+        }
+        for reason in ["bad", "1984", "20270104", "note", ""] {
+            assert_eq!(with_last(reason).map(|all| all.len()), Ok(2), "{reason}");
+        }
     }
 
     #[test]

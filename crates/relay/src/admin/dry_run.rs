@@ -24,6 +24,7 @@ impl Admin {
             self.check_lockout(action, caller)?;
         }
         match method.as_str() {
+            Some("batch") => self.preview_batch(caller, params),
             Some("revokeclaim") => {
                 let guard = self.app.policy.invitations().lock();
                 let (_, members) = self.revocation(&guard.ledger, params)?;
