@@ -27,7 +27,7 @@ use zeolite_settings::{Setting, Table, Value, parse_bytes, text};
 pub use extra::ExtraSettings;
 use extra::all_settings;
 pub(crate) use resolve::UPGRADE_VARIABLE;
-pub use resolve::{load, load_without_environment};
+pub use resolve::{file_bytes, load, load_without_environment};
 pub use tables::*;
 
 /// The TOML arrays of tables, such as `[[mirror]]`.

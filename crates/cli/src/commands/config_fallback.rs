@@ -1,8 +1,8 @@
 //! Lets commands that need only the store's path run despite an invalid configuration file.
 //! Operators need `admin` and `backup` most when something is broken.
 
+use std::env;
 use std::path::{Path, PathBuf};
-use std::{env, fs};
 
 use anyhow::anyhow;
 use zeolite_relay::config::{self, Resolved};
@@ -86,7 +86,7 @@ fn find_store(settings: &Settings, without_file: &Path) -> Option<PathBuf> {
         return Some(without_file.into());
     }
     let path = settings.config.clone().or_else(|| env::var_os("ZEOLITE_CONFIG").map(Into::into))?;
-    let bytes = fs::read(path).ok()?;
+    let bytes = config::file_bytes(&path).ok()?;
     let text =
         text_file(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).replace('\0', ""));
     let db = match recover_db_setting(&text) {

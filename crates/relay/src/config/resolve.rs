@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
@@ -21,6 +22,9 @@ use super::{Config, Resolved, TABLE_ARRAYS, looks_like_secret_key, usable_memory
 const ENV_PREFIX: &str = "ZEOLITE_";
 
 const FILE_VARIABLE: &str = "ZEOLITE_CONFIG";
+
+/// Enough for half a million keys.
+const FILE_BYTES_MAX: u64 = 32 << 20;
 
 /// The environment variable that marks a process as started by a zero-downtime upgrade.
 pub(crate) const UPGRADE_VARIABLE: &str = "ZEOLITE_UPGRADE";
@@ -71,6 +75,19 @@ pub fn load_without_environment(
     load_with(file, [], set, flags)
 }
 
+/// Reads a configuration file, unless it is too large to be one.
+#[doc(hidden)]
+pub fn file_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    anyhow::ensure!(
+        bytes.len() as u64 <= FILE_BYTES_MAX,
+        "it is larger than {} MiB, so it is not a configuration file; check the path",
+        FILE_BYTES_MAX >> 20
+    );
+    Ok(bytes)
+}
+
 fn load_with(
     file: Option<&Path>,
     variables: impl IntoIterator<Item = (OsString, OsString)>,
@@ -80,7 +97,7 @@ fn load_with(
     let content = file.map(|path| {
         let unreadable =
             || format!("cannot read {}", hide_possible_secrets(&path.to_string_lossy()));
-        let bytes = std::fs::read(path).with_context(unreadable)?;
+        let bytes = file_bytes(path).with_context(unreadable)?;
         let text = read::text_file(&bytes).with_context(unreadable)?;
         anyhow::Ok((path.display().to_string(), text))
     });

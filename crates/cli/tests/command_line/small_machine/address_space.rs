@@ -62,3 +62,13 @@ fn init_chooses_a_limit_within_the_map() {
     let ran = CommandOutput::of(dir.command(&init).env("ZEOLITE_STORE_MAP_BYTES", "200MiB"));
     assert_eq!((ran.code, limit()), (0, 100 << 20), "{ran:?}");
 }
+
+#[test]
+fn huge_file_is_not_read_as_a_configuration() {
+    let dir = test_dir();
+    std::fs::File::create(dir.path("huge")).unwrap().set_len(GIB).unwrap();
+    for command in ["serve", "status"] {
+        let ran = CommandOutput::of(&mut limited(&dir, GIB, &format!("{command} --config huge")));
+        assert!(ran.code == 2 && ran.stderr.contains("not a configuration file"), "{ran:?}");
+    }
+}
