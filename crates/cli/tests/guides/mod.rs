@@ -6,4 +6,5 @@ mod migration_and_upgrade;
 mod personal_and_private;
 mod public_relay;
 mod runner;
+mod schedules;
 mod settings;

@@ -205,6 +205,8 @@ impl Guide {
             Some("start" | "enable --now") => (false, true),
             Some("stop") => (true, false),
             Some("restart") => (true, true),
+            // `schedules.rs` runs the timer's service.
+            None if arguments == "enable --now zeolite-backup.timer" => (false, false),
             _ => panic!("the stand-in does not know systemctl {arguments}"),
         };
         if stops && let Some(mut service) = self.servers.pop() {
