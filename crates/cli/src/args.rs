@@ -10,7 +10,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use self::admin_help::admin_help;
 use self::init_and_invite::{INIT_HELP, INVITE_HELP};
@@ -127,7 +127,7 @@ pub enum Command {
     #[command(after_long_help = BACKUP_HELP)]
     Backup(BackupArgs),
     /// Restore a backup, keeping what has been stored since
-    #[command(after_long_help = RESTORE_HELP)]
+    #[command(after_long_help = RESTORE_HELP, args = ExtraArgs::of_restore())]
     Restore(RestoreArgs),
     /// Recover everything readable from a corrupt store
     #[command(after_long_help = REPAIR_HELP)]
@@ -300,12 +300,29 @@ fn copy_count(text: &str) -> Result<NonZeroUsize, &'static str> {
 
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// A backup, or the directory of `backup --keep`, to use its newest copy
+    /// A backup, or a directory of backups, to use its newest copy
     #[arg(value_name = "BACKUP")]
     pub backup: PathBuf,
     /// Build the restored store and print the summary, but then discard it
     #[arg(long)]
     pub dry_run: bool,
+}
+
+/// Flags that the released argument structs have no field for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ExtraArgs {
+    pub(crate) merge_other_relay: bool,
+}
+
+impl ExtraArgs {
+    const MERGE_OTHER_RELAY: &str = "merge-other-relay";
+
+    fn of_restore() -> [Arg; 1] {
+        let flag = Arg::new(Self::MERGE_OTHER_RELAY).long(Self::MERGE_OTHER_RELAY);
+        let help = "Restore the backup even though it is of a relay with other URLs, and merge the \
+                    events and members of both";
+        [flag.action(ArgAction::SetTrue).help(help)]
+    }
 }
 
 #[derive(Args, Debug)]
@@ -331,6 +348,12 @@ impl Cli {
     /// Parses a command line. Unlike [`Parser::try_parse_from`], this merges the `--set` flags from
     /// before and after the subcommand.
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+        Self::read_with_extra(line).map(|(cli, _)| cli)
+    }
+
+    pub(crate) fn read_with_extra(
+        line: impl IntoIterator<Item = OsString>,
+    ) -> Result<(Self, ExtraArgs), clap::Error> {
         let program = || {
             let program = Self::command().mut_arg("set", |set| set.global(false));
             let set = program.get_arguments().find(|arg| arg.get_id() == "set").cloned();
@@ -345,7 +368,9 @@ impl Cli {
         let after_command =
             matches.subcommand().and_then(|(_, command)| command.get_many::<String>("set"));
         cli.settings.set.extend(after_command.into_iter().flatten().cloned());
-        Ok(cli)
+        let restore = matches.subcommand_matches("restore");
+        let merge_other_relay = restore.is_some_and(|it| it.get_flag(ExtraArgs::MERGE_OTHER_RELAY));
+        Ok((cli, ExtraArgs { merge_other_relay }))
     }
 
     /// Returns `--listen`, which may appear before or after `serve`.

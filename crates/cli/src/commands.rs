@@ -36,7 +36,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use zeolite_settings::secrets::hide_possible_secrets;
 
-use crate::args::{Cli, Command, Settings};
+use crate::args::{Cli, Command, ExtraArgs, Settings};
 use zeolite_relay::config::{self, Config, Resolved};
 use zeolite_relay::data_dir;
 use zeolite_relay::service::control::RunningRelay;
@@ -78,7 +78,19 @@ impl From<Exit> for ExitCode {
     }
 }
 
+/// Parses the process's command line, and runs the command.
+#[doc(hidden)]
+pub fn main_from_command_line() -> ExitCode {
+    let read = Cli::read_with_extra(std::env::args_os());
+    let (cli, extra) = read.unwrap_or_else(|error| exit_with(&error));
+    main_with(&cli, extra)
+}
+
 pub fn main(cli: Cli) -> ExitCode {
+    main_with(&cli, ExtraArgs::default())
+}
+
+fn main_with(cli: &Cli, extra: ExtraArgs) -> ExitCode {
     match cli.temporary() {
         Ok(None) => {}
         Ok(Some(args)) => return finish(PROGRAM, temporary::main(&args)),
@@ -99,12 +111,12 @@ pub fn main(cli: Cli) -> ExitCode {
         || anyhow::Ok([("db", db.as_ref()), ("listen", cli.listen().map_err(anyhow::Error::msg)?)]);
     let resolved = flags().and_then(|flags| {
         configure(config.as_deref(), set, &flags)
-            .or_else(|error| config_fallback::fallback_config(&cli, error))
+            .or_else(|error| config_fallback::fallback_config(cli, error))
     });
     let load = || identity::as_root(|| config::load(config.as_deref(), set, &flags()?));
     let ran = resolved.map(|resolved| {
         let db = resolved.config.db.clone();
-        run(cli.command.as_ref(), resolved, &load)
+        run(cli.command.as_ref(), extra, resolved, &load)
             .map_err(|error| permissions::explain(error, Some(&db)))
     });
     finish(PROGRAM, ran)
@@ -133,7 +145,12 @@ pub(crate) fn finish(program: &str, result: anyhow::Result<anyhow::Result<Exit>>
     code
 }
 
-fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyhow::Result<Exit> {
+fn run(
+    command: Option<&Command>,
+    extra: ExtraArgs,
+    resolved: Resolved,
+    load: Loader<'_>,
+) -> anyhow::Result<Exit> {
     // `check` and `serve` use the "problem found" exit code if a corrupt page crashes them.
     let reports_corruption = matches!(command, None | Some(Command::Serve(_) | Command::Check));
     crash::explain(if reports_corruption { FINDINGS_EXIT_CODE } else { FAILED });
@@ -174,7 +191,7 @@ fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyho
         Some(Command::Check) => check::run(config),
         Some(Command::Compact(args)) => compact::run(args, config),
         Some(Command::Backup(args)) => backup::backup(args, config),
-        Some(Command::Restore(args)) => restore::run(args, config),
+        Some(Command::Restore(args)) => restore::run(args, extra, config),
         Some(Command::Repair(args)) => repair::run(args, config),
         Some(Command::Admin(args)) => admin::run(args, config),
         Some(Command::Init(_)) => unreachable!("init runs without a configuration"),

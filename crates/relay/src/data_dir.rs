@@ -19,6 +19,7 @@ use zeolite_store::{
 pub use self::access::{is_exposure, is_for_members, remember_access, remember_access_in_copy};
 pub use self::copy::FilesCopy;
 use self::crash_marker::CorruptStoreError;
+use self::entries::Class;
 use crate::config::Config;
 
 pub(crate) mod access;
@@ -27,6 +28,7 @@ mod backup_copies;
 pub mod backup_status;
 mod copy;
 pub(crate) mod crash_marker;
+mod entries;
 pub(crate) mod invitations;
 pub(crate) mod line_log;
 pub(crate) mod non_member_file;
@@ -51,10 +53,6 @@ const FILE_VERSION: u64 = 1;
 /// Advice for a corrupt store, worded to follow the store's path in an error message.
 pub const REPAIR_ADVICE: &str = "it is damaged; with the same --config or --db, run `zeolite-relay \
     restore BACKUP`, or salvage the readable events with `zeolite-relay repair --in-place`";
-
-/// State files whose presence proves that the directory has held a store.
-const STATE_FILES: [&str; 4] =
-    [policy::FILE, invitations::FILE, retention_floor::FILE, USED_REQUESTS_FILE];
 
 /// Opens the store for writing, creating it if necessary. Fails if state files exist but the
 /// database is missing, because a new empty store would hide the data loss.
@@ -95,7 +93,7 @@ pub fn sign_of_lost_events(dir: &Path) -> Option<&'static str> {
     if fs::metadata(dir.join(DATA_FILE)).is_ok_and(|file| file.len() > 0) {
         return None;
     }
-    STATE_FILES.into_iter().find(|name| dir.join(name).exists())
+    entries::names(Class::proves_store).find(|name| dir.join(name).exists())
 }
 
 /// Whether a startup error means that the store is corrupt, so that retrying is pointless.
@@ -116,6 +114,14 @@ pub fn store_options(config: &Config) -> Options {
         exempt: exempt(&config.rules().retention),
         ..Options::default()
     }
+}
+
+/// Makes `store` archive the replaced events of the people whom `config` collects, even while no
+/// collector is running.
+#[doc(hidden)]
+pub fn archive_versions(config: &Config, store: &Store) {
+    let people = config.mirror.iter().flat_map(|mirror| &mirror.people);
+    store.set_archived_authors(people.copied().collect());
 }
 
 /// The predicate for events exempt from the size limit, whose size the store tracks separately.

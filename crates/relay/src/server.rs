@@ -197,6 +197,7 @@ impl Core {
         if role.is_relay() && inherited.policy.is_none() {
             access::check(config, &opened.0)?;
         }
+        data_dir::archive_versions(config, &opened.0);
         let problems = &inherited.metrics.problems;
         problems.reset_for_reload(Instant::now());
         problems.set(Condition::SizeLimitTooHigh, host_limits::disk_warning(config, &opened.0));

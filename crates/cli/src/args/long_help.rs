@@ -117,13 +117,14 @@ overwritten may reappear. Missing events cause a warning, but the exit code is s
 new store instead, use `zeolite-relay repair`, which also keeps members, bans and the relay's key.";
 
 pub(super) const BACKUP_HELP: &str = "\
---keep is for scheduled backups. It writes OUT/backup-DATE, and removes older copies only if it
-made them, from this same store. Rename a copy to keep it for good. `status` reports a scheduled
-backup that has failed or is overdue.
+--keep is for scheduled backups. It writes OUT/backup-DATE, and removes an older copy only if it
+made it from this same store, and N others are at least as new by both their date and their log.
+Rename a copy to keep it for good. `status` reports a scheduled backup that has failed, is overdue
+or is short of space.
 
-On the store's own disk, it keeps fewer than N copies, and says so, if the store could not
-otherwise grow to its size limit. If the new copy does not fit there, the oldest are removed
-first, but never the last good one.
+If the new copy does not fit, the oldest are removed first, but never the last good one. On the
+store's own disk, it also keeps fewer than N copies, and says so, if that lets the store grow to
+its size limit.
 
 Example:
   zeolite-relay backup /var/backups/zeolite --keep 7";
@@ -135,7 +136,11 @@ deleted, or that are banned. Events that you removed with `delete` come back.
 
 If the backup is of this store, today's members and bans apply. If it is of another store, the
 members and bans of both apply, and the relay gets the backup's key. The stricter access
-restrictions always apply.
+restrictions always apply. A backup with other relay.urls is not merged into a store that is in
+use, unless you add --merge-other-relay.
+
+Given a directory of backups, it takes the copy that is the newest by both its date and its log.
+If there is no such copy, or there are copies of several stores, it lists them and changes nothing.
 
 The old store is kept in a subdirectory, so the disk needs space for both. If the command is
 killed, you have either the old store or the new one; run it again to finish.

@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use zeolite_cli::args::Cli;
 use zeolite_cli::commands;
 use zeolite_relay::system::crash::Allocator;
 
@@ -10,6 +9,5 @@ use zeolite_relay::system::crash::Allocator;
 static ALLOCATOR: Allocator = Allocator::SYSTEM;
 
 fn main() -> ExitCode {
-    let cli = Cli::read(std::env::args_os());
-    commands::main(cli.unwrap_or_else(|error| commands::exit_with(&error)))
+    commands::main_from_command_line()
 }

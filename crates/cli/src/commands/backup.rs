@@ -2,6 +2,7 @@
 //! still open it.
 
 pub(super) mod catalog;
+pub(super) mod label;
 mod rotation;
 mod space;
 
@@ -11,9 +12,9 @@ use anyhow::Context;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::{FilesCopy, advise, remember_access_in_copy};
 use zeolite_relay::system::identity::{as_owner, at_named_path};
-use zeolite_store::{CopyError, CopySource};
+use zeolite_store::{CopyError, CopySource, DATA_FILE};
 
-use self::catalog::Label;
+use self::label::Label;
 use super::output_dir::Destination;
 use super::{Exit, disk, terminal};
 use crate::args::BackupArgs;
@@ -26,7 +27,7 @@ pub(crate) fn backup(args: &BackupArgs, config: &Config) -> anyhow::Result<Exit>
         return rotation::run(&args.out, keep.get(), config);
     }
     let source = open_source(config)?;
-    let label = Label::new(&source, None);
+    let label = Label::new(&source, config, false);
     let copied = write_copy(&args.out, config, "backup", Some(&label), |dir| {
         copy_snapshot(source, &config.db, dir)
     })?;
@@ -78,11 +79,11 @@ fn write_copy(
     let copied = at_named_path(out, || copy_events(destination.staging_dir()));
     let bytes = copied.with_context(|| format!("{command} failed")).map_err(explain)?;
     let finished = destination.finish(|dir| {
-        if let Some(label) = label {
-            label.write(dir)?;
-        }
         let failures = files.finish(dir)?;
         remember_access_in_copy(config, dir)?;
+        if let Some(label) = label {
+            label.write(dir, destination.staging_dir().join(DATA_FILE).metadata()?.len())?;
+        }
         Ok(failures)
     });
     let failures = finished.map_err(explain)?;

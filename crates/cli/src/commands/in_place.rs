@@ -1,5 +1,7 @@
 //! Replaces the store with a new one, for `restore`, `repair --in-place` and `compact --in-place`.
 
+use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
@@ -34,6 +36,8 @@ pub(super) fn commit(
     obsolete: &[&str],
     config: &Config,
 ) -> anyhow::Result<()> {
+    let staged = std::fs::read_dir(swap.staging_dir())?.flatten().map(|entry| entry.file_name());
+    ensure_no_mount_points(&config.db, staged.chain(obsolete.iter().map(OsString::from)))?;
     let date = Timestamp::now().strftime("%Y-%m-%dT%H%M%S");
     let mut name = format!("before-{command}-{date}");
     for number in 2.. {
@@ -66,6 +70,38 @@ pub(super) fn ensure_no_foreign_tables(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Fails if one of the entries that a swap has to move is a mount point, which cannot be renamed.
+pub(super) fn ensure_no_mount_points(
+    db: &Path,
+    names: impl IntoIterator<Item = impl AsRef<Path>>,
+) -> anyhow::Result<()> {
+    for path in names.into_iter().map(|name| db.join(name)) {
+        ensure!(
+            !is_mount_point(&path, db),
+            "{} is a mount point, so it cannot be moved aside with the old store. Nothing was changed; \
+             unmount it, and run the command again",
+            path.display()
+        );
+    }
+    Ok(())
+}
+
+fn is_mount_point(path: &Path, parent: &Path) -> bool {
+    // Device numbers miss a bind mount, and differ for a btrfs subvolume.
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+
+        if let Ok(entry) = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty())
+            && entry.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT)
+        {
+            return entry.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
+        }
+    }
+    let entries = path.symlink_metadata().ok().zip(parent.metadata().ok());
+    entries.is_some_and(|(entry, parent)| entry.is_dir() && entry.dev() != parent.dev())
+}
+
 fn report_old_store(old: &Path) {
     let old = std::path::absolute(old).unwrap_or_else(|_| old.into());
     terminal::say(format_args!(
@@ -77,5 +113,20 @@ fn report_old_store(old: &Path) {
             "the old {DATA_FILE} was a link to {}, which is no longer used; the new one is a file",
             target.display()
         ));
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_mount_point_blocks_a_swap() {
+        let error = ensure_no_mount_points(Path::new("/"), ["proc"]).unwrap_err();
+        assert!(error.to_string().starts_with("/proc is a mount point"), "{error}");
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("plain")).unwrap();
+        std::os::unix::fs::symlink("/proc", dir.path().join("link")).unwrap();
+        ensure_no_mount_points(dir.path(), ["plain", "link", "missing"]).unwrap();
     }
 }

@@ -5,6 +5,7 @@
 //! when each one arrived. Otherwise a copy of the backup is the base, and the store is added to it.
 
 mod events;
+mod relation;
 mod source;
 mod summary;
 
@@ -22,7 +23,7 @@ use zeolite_store::{DATA_FILE, Durability, Options, RepairSource, Store, Swap, W
 use self::source::Backup;
 use self::summary::{Base, Summary};
 use super::{Exit, disk, eviction_notice, in_place, in_use, repair, terminal};
-use crate::args::RestoreArgs;
+use crate::args::{ExtraArgs, RestoreArgs};
 
 /// The disk space that even the smallest store keeps in reserve.
 const RESERVE_BYTES_MIN: u64 = 2 << 20;
@@ -32,17 +33,16 @@ const UNCHANGED: &str = "the restore failed, and nothing was changed";
 const UNREADABLE_WARNING: &str = "the store was corrupt, and some events that arrived after the \
     backup may be lost. Events that their authors deleted since may be back";
 
-pub(crate) fn run(args: &RestoreArgs, config: &Config) -> anyhow::Result<Exit> {
+pub(crate) fn run(args: &RestoreArgs, extra: ExtraArgs, config: &Config) -> anyhow::Result<Exit> {
     // Report a running relay before the long verification.
     let current = has_data_file(&config.db).then(|| RepairSource::open(&config.db)).transpose();
-    let current_id = current
-        .map_err(|error| in_use(repair::explain_error(error), in_place::IN_USE_ADVICE))?
-        .and_then(|current| current.id());
+    drop(current.map_err(|error| in_use(repair::explain_error(error), in_place::IN_USE_ADVICE))?);
     in_place::ensure_no_foreign_tables(config)?;
-    let backup = Backup::open(&args.backup, current_id, config)?;
-    check_is_data_dir(&config.db, &backup.path)?;
+    in_place::ensure_no_mount_points(&config.db, FilesCopy::entries_of_store())?;
+    let backup = Backup::open(&args.backup, config)?;
+    check_is_data_dir(&config.db, &backup.copy.path)?;
     let swap = in_place::begin(config)?;
-    let summary = build(&backup, &swap, config)
+    let summary = build(&backup, &swap, extra, config)
         .and_then(|summary| in_place::verify(&swap).map(|()| summary))
         .map_err(|error| {
             let bytes = backup.data_file.metadata().map_or(0, |file| file.len());
@@ -53,7 +53,7 @@ pub(crate) fn run(args: &RestoreArgs, config: &Config) -> anyhow::Result<Exit> {
             )
             .context(UNCHANGED)
         })?;
-    let (from, db) = (backup.path.display(), config.db.display());
+    let (from, db) = (backup.copy.path.display(), config.db.display());
     summary.print();
     if args.dry_run {
         terminal::say(format_args!("This was a dry run, so {db} has not changed."));
@@ -91,15 +91,22 @@ fn check_is_data_dir(db: &Path, backup: &Path) -> anyhow::Result<()> {
 }
 
 /// Builds the restored store in the staging directory.
-fn build(backup: &Backup, swap: &Swap, config: &Config) -> anyhow::Result<Summary> {
+fn build(
+    backup: &Backup,
+    swap: &Swap,
+    extra: ExtraArgs,
+    config: &Config,
+) -> anyhow::Result<Summary> {
     let staging = &swap.staging_dir();
     let current = has_data_file(&config.db).then(|| swap.old_store());
     let current = current.transpose().map_err(repair::explain_error)?;
     let current = current.as_ref();
-    let made_at = backup.label.as_ref().map(|label| label.made_at);
-    let age = BackupAge::new(made_at, backup.store.last_seq().unwrap_or(Seq::ZERO).0);
-    let files = StateFiles::stage(&backup.path, age, &config.db, staging)?;
-    let relation = relation(backup, current, &files, &config.db);
+    let age = BackupAge::new(backup.copy.made_at, backup.store.last_seq().unwrap_or(Seq::ZERO).0);
+    let files = StateFiles::stage(&backup.copy.path, age, &config.db, staging)?;
+    let files = files.with_backup_urls(backup.urls());
+    let relation = relation::of(backup, current, &files, &config.db);
+    let other_relay =
+        relation::check_same_relay(backup, current, &files, config, extra.merge_other_relay)?;
     let policy = files.merge(relation)?;
 
     let base = current.filter(|current| relation == Relation::Same && current.id().is_some());
@@ -114,6 +121,7 @@ fn build(backup: &Backup, swap: &Swap, config: &Config) -> anyhow::Result<Summar
     let options = Options { durability: Durability::Fast, ..store_options(config) };
     let (store, admitter, committer) = data_dir::open(staging, options)?;
     let mut writer = Writer::new(admitter, committer);
+    data_dir::archive_versions(config, &store);
     settle_arrivals(&store);
     let banned = events::remove_banned(&store, &mut writer, &policy.moderation)?;
     let mut merge = |source| events::merge(source, &store, &mut writer, &policy.moderation);
@@ -126,7 +134,7 @@ fn build(backup: &Backup, swap: &Swap, config: &Config) -> anyhow::Result<Summar
         files.discard_sync_state()?;
     }
 
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(backup.incompleteness_warning());
     warnings.extend(has_lost_events(&base, backup).then(|| UNREADABLE_WARNING.to_owned()));
     warnings.extend(files.unreadable_files().iter().map(|name| {
         format!(
@@ -138,8 +146,10 @@ fn build(backup: &Backup, swap: &Swap, config: &Config) -> anyhow::Result<Summar
     warnings.extend(refusal.map(|why| format!("the relay will not start yet: {why}")));
     warnings.extend(eviction_notice::over_limit(config, &store)?);
     warnings.extend(low_space_warning(&store));
-    let mut notes = summary::describe_members(&policy.moderation, files.moderation_in_backup());
-    notes.extend(describe_relation(relation, current, &files, config));
+    let mut notes = vec![backup.describe_age()];
+    notes.extend(other_relay);
+    notes.extend(summary::describe_members(&policy.moderation, files.moderation_in_backup()));
+    notes.extend(relation::describe(relation, current, &files, config));
     Ok(Summary {
         backup_events: backup.store.events().unwrap_or_default(),
         base,
@@ -148,28 +158,6 @@ fn build(backup: &Backup, swap: &Swap, config: &Config) -> anyhow::Result<Summar
         notes,
         warnings,
     })
-}
-
-fn relation(
-    backup: &Backup,
-    current: Option<&RepairSource>,
-    files: &StateFiles,
-    db: &Path,
-) -> Relation {
-    let is_related = match current.and_then(RepairSource::id) {
-        Some(id) => backup.store.id() == Some(id),
-        // The data file is gone or unreadable, so only the other files can tell.
-        None => {
-            let had_store = current.is_some() || data_dir::sign_of_lost_events(db).is_some();
-            had_store && !files.have_different_keys()
-        }
-    };
-    if !is_related {
-        return Relation::Other;
-    }
-    let last_seq = current.and_then(RepairSource::last_seq);
-    let has_later_events = last_seq.is_some_and(|seq| backup.store.last_seq() > Some(seq));
-    if has_later_events || files.is_backup_ahead() { Relation::Behind } else { Relation::Same }
 }
 
 /// Fails early if even the smallest possible result will not fit.
@@ -209,35 +197,4 @@ fn low_space_warning(store: &Store) -> Option<String> {
          before you start it, for example by removing the old store"
             .to_owned()
     })
-}
-
-fn describe_relation(
-    relation: Relation,
-    current: Option<&RepairSource>,
-    files: &StateFiles,
-    config: &Config,
-) -> Vec<String> {
-    let mut notes = Vec::new();
-    if current.is_some() {
-        notes.push(match relation {
-            Relation::Same => "The backup is of this store, so the store's members and bans apply.",
-            Relation::Behind => {
-                "The backup has changes that this store never had, so the members and bans of both \
-                 apply."
-            }
-            _ => "The backup is of another store, so the members and bans of both apply.",
-        });
-    } else if data_dir::sign_of_lost_events(&config.db).is_some() {
-        notes.push("The store's data file was gone, so any events since the backup are lost.");
-    }
-    if relation != Relation::Same && files.have_different_keys() {
-        notes.push("The relay will sign with the backup's key.");
-    }
-    if !config.cluster.nodes.is_empty() {
-        notes.push(
-            "The other cluster nodes will remove again what was removed with `delete`. To keep \
-             such events, `import` them on a running node.",
-        );
-    }
-    notes.into_iter().map(str::to_owned).collect()
 }

@@ -64,6 +64,7 @@ pub(crate) fn open_to_write(config: &Config, advice: &str) -> anyhow::Result<(St
         let (store, admitter, committer) =
             data_dir::open(&config.db, data_dir::store_options(config))?;
         data_dir::remember_access(config, &store)?;
+        data_dir::archive_versions(config, &store);
         anyhow::Ok((store, Writer::new(admitter, committer)))
     };
     match tracing::subscriber::with_default(log, open) {

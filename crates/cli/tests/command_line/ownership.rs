@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, symlink};
 use std::path::Path;
 use std::process::Command;
 
-use zeolite_testkit::{CommandOutput, Factory, TestDir, skip};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, skip, skips_without};
 
 use crate::repair::all_files;
 use crate::support::{PUBKEY, TIME, test_dir};
@@ -105,4 +105,46 @@ fn backup_is_not_given_to_a_user_who_does_not_own_the_store() {
     dir.ok("import --db store");
     dir.ok("backup service/copy --db store");
     assert_eq!(owner(&dir.path("service/copy")).0, owner(&dir.path("store")).0);
+}
+
+#[test]
+fn roots_copies_in_the_services_directory_get_advice() {
+    let Some(dir) = service_store() else { return };
+    dir.ok(&format!("backup root/copy --db {DB}"));
+    fs::create_dir(dir.path("service/copies")).unwrap();
+    set_mode(&dir, "service/copies", 0o700);
+    let ran = dir.run(&format!("backup service/copies --keep 1 --db {DB}"));
+    assert!(ran.code == 1 && ran.stderr.contains("Permission denied"), "{ran:?}");
+
+    chown(dir.path("service/copies"), Some(SERVICE.0), Some(SERVICE.1)).unwrap();
+    fs::rename(dir.path("root/copy"), dir.path("service/copies/last")).unwrap();
+    let advice = format!("chown -hR {} {:?}", SERVICE.0, dir.path("service/copies/last"));
+    for named in ["service/copies", "service/copies/last"] {
+        let ran = dir.run(&format!("restore {named} --db {DB}"));
+        assert!(ran.code == 1 && ran.stderr.contains(&advice), "{ran:?}");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn root_that_cannot_switch_users_leaves_no_files_of_its_own() {
+    let Some(dir) = service_store().filter(|_| !skips_without("setpriv")) else { return };
+    let relay = dir.serve(DB);
+    dir.ok(&format!("admin banpubkey {PUBKEY} --db {DB}"));
+    drop(relay);
+    dir.ok(&format!("backup root/copy --db {DB}"));
+    let program = env!("CARGO_BIN_EXE_zeolite-relay");
+    for command in [
+        format!("compact --in-place --db {DB}"),
+        format!("repair --in-place --db {DB}"),
+        format!("restore root/copy --db {DB}"),
+        "restore root/copy --db service/new".to_owned(),
+    ] {
+        let line = format!("--bounding-set -setuid,-setgid {program} {command}");
+        let ran = CommandOutput::of(&mut dir.command_of("setpriv", &line));
+        assert_eq!(ran.code, 0, "{ran:?}");
+        for path in all_files(&dir.path("service")).keys() {
+            assert_eq!(owner(path), SERVICE, "{command}: {}", path.display());
+        }
+    }
 }

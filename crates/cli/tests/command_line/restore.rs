@@ -11,6 +11,7 @@ use crate::released_stores::{released_store, unpack};
 use crate::repair::{all_files, corrupt};
 use crate::support::{TIME, sorted, test_dir};
 
+mod choice;
 mod failures;
 mod in_place;
 mod members;
@@ -229,8 +230,9 @@ fn directory_of_copies_yields_the_newest_unless_it_has_several_stores() {
         "{stderr}"
     );
     dir.ok("backup copies --keep 7 --db db");
-    assert_eq!(dir.ok("restore copies --db db").count(RESTORED), 20);
-    assert_eq!(dir.run("restore copies --db fresh").code, 1);
+    for db in ["db", "fresh"] {
+        assert_eq!(dir.run(&format!("restore copies --db {db}")).code, 1);
+    }
 }
 
 #[test]

@@ -39,6 +39,8 @@ struct Record {
     started_at: Vec<u64>,
     /// Why the latest run failed.
     error: Option<String>,
+    /// What the latest run found the disk too small for.
+    shortage: Option<String>,
 }
 
 /// A backup in progress. If it is dropped without [`Self::finish`], it counts as killed.
@@ -64,9 +66,17 @@ impl BackupRun {
         started_at.drain(..started_at.len().saturating_sub(RUNS_MAX));
         let error = Some("it was interrupted or killed, or it crashed".to_owned());
         let dir = dir.display().to_string();
-        let run = Self { file, record: Record { version: FILE_VERSION, dir, started_at, error } };
+        let record = Record { version: FILE_VERSION, dir, started_at, error, shortage: None };
+        let run = Self { file, record };
         run.save()?;
         Ok(run)
+    }
+
+    /// Adds what the disk is too small for, if anything, to the outcome.
+    #[must_use]
+    pub fn with_shortage(mut self, shortage: Option<String>) -> Self {
+        self.record.shortage = shortage;
+        self
     }
 
     /// Records the outcome: `None` for success, or the reason for a failure.
@@ -98,9 +108,9 @@ impl Record {
     }
 }
 
-/// Raises a problem for each backup directory whose last run failed or is overdue.
+/// Raises a problem for each backup directory whose last run failed, is overdue or lacked space.
 pub(crate) fn report(db: &Path, problems: &Problems) {
-    let (mut failed, mut overdue) = (Vec::new(), Vec::new());
+    let (mut failed, mut overdue, mut short) = (Vec::new(), Vec::new(), Vec::new());
     for entry in fs::read_dir(db.join(DIR)).into_iter().flatten().flatten() {
         let path = entry.path();
         let Ok(file) = File::open(&path) else { continue };
@@ -112,7 +122,9 @@ pub(crate) fn report(db: &Path, problems: &Problems) {
         } else if let Some(age_s) = record.overdue_s(now().0) {
             overdue.push(format!("no backup to {dir} for {} hours ({source})", age_s / HOUR_S));
         }
+        short.extend(record.shortage.map(|shortage| format!("in {dir}, {shortage} ({source})")));
     }
+    problems.set(Condition::BackupSpaceLow, short);
     problems.set(Condition::BackupFailed, failed);
     problems.set(Condition::BackupOverdue, overdue);
 }

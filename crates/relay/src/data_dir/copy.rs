@@ -2,7 +2,7 @@
 //!
 //! Root may write the copy as itself, but always reads the originals as the store's owner.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
@@ -12,68 +12,11 @@ use anyhow::Context;
 use rustix::process::geteuid;
 use zeolite_mirror::RecordsCopy;
 use zeolite_proto::Seq;
-use zeolite_store::{DATA_FILE, create_private_dir};
+use zeolite_store::{DATA_FILE, create_private_dir, inherit_owner};
 
-use super::{
-    EVICTION_FILE, STATE_FILES, access, backup_copies, backup_status, crash_marker, invitations,
-    is_unfinished_copy, non_member_file, policy, relay_key, retention_floor,
-};
+use super::entries::{self, CONSUMERS_DIR, Class};
+use super::is_unfinished_copy;
 use crate::system::identity::{as_owner, at_named_path};
-
-/// The directory of `zeolite-db` consumer cursors.
-pub(super) const CONSUMERS_DIR: &str = "consumers";
-
-/// The directory of the mirrors' sync state.
-pub(super) const MIRRORS_DIR: &str = "mirrors";
-
-/// The collector's list of the events that it may upload.
-pub(super) const PUBLIC_IDS_FILE: &str = "public-ids.txt";
-
-/// The state that belongs to one store, and moves with it when a new store takes its place.
-pub(super) const OWN_FILES: [&str; 12] = [
-    policy::FILE,
-    invitations::FILE,
-    backup_copies::DIR,
-    access::FILE,
-    relay_key::FILE,
-    retention_floor::FILE,
-    EVICTION_FILE,
-    non_member_file::FILE,
-    PUBLIC_IDS_FILE,
-    super::restore::origin::FILE,
-    "cluster-tombstones.jsonl",
-    "cluster-removals.jsonl",
-];
-
-/// The entries that describe one data file, and are wrong for any other.
-const DATA_FILE_ENTRIES: [&str; 7] = [
-    // Copied separately, so that they stay consistent with each other.
-    DATA_FILE,
-    MIRRORS_DIR,
-    CONSUMERS_DIR,
-    // Only meaningful to the running processes.
-    "lock.mdb",
-    crash_marker::FILE,
-    // A restored copy rebuilds its search index, and catches up with its cluster.
-    "search",
-    "cluster.json",
-];
-
-/// The other entries that the generic file copy skips.
-const SKIPPED_ENTRIES: [&str; 5] = [
-    "zeolite.lock",
-    // Client IP addresses must not be retained in backups.
-    "addresses.json",
-    // These describe one particular copy, and this machine's backup schedule.
-    "backup.json",
-    backup_status::DIR,
-    // Present if the data directory is the root of a file system.
-    "lost+found",
-];
-
-/// Prefixes of the old stores and staging directories of `restore` and `--in-place`.
-const SKIPPED_PREFIXES: [&str; 4] =
-    ["before-restore-", "before-repair-", "before-compact-", "swap-"];
 
 /// An in-progress copy of the state files. Cursors are read before the events are copied, so none
 /// points past them. Other files are read afterwards, as decisions are saved before they take
@@ -114,21 +57,21 @@ impl FilesCopy {
     /// Call this after the events are copied. Returns an error for each non-essential file that
     /// could not be copied.
     pub fn finish(self, to: &Path) -> anyhow::Result<Vec<anyhow::Error>> {
-        at_named_path(to, || self.write(to, |name| !is_skipped(name)))
+        at_named_path(to, || self.write(to, Class::is_plain_copy))
     }
 
     /// Like [`Self::finish`], for a store that will take the original's place in its directory, so
     /// that the operator's own files need no copy.
     #[doc(hidden)]
     pub fn finish_own(self, to: &Path) -> anyhow::Result<()> {
-        let failures = self.write(to, |name| OWN_FILES.iter().any(|own| name == *own))?;
+        let failures = self.write(to, |class| class.is_plain_copy() && class.moves_with_store())?;
         failures.into_iter().next().map_or(Ok(()), Err)
     }
 
     /// The entries that must leave a data directory when a rebuilt store takes its place.
     #[doc(hidden)]
     pub fn entries_of_store() -> Vec<&'static str> {
-        [&DATA_FILE_ENTRIES[..], &OWN_FILES].concat()
+        entries::names(Class::moves_with_store).collect()
     }
 
     pub(super) fn write_cursors(&self, to: &Path) -> anyhow::Result<()> {
@@ -136,40 +79,24 @@ impl FilesCopy {
             .context("cannot copy the consumers' cursors")
     }
 
-    fn write(self, to: &Path, is_wanted: fn(&OsStr) -> bool) -> anyhow::Result<Vec<anyhow::Error>> {
+    fn write(self, to: &Path, is_wanted: fn(Class) -> bool) -> anyhow::Result<Vec<anyhow::Error>> {
         self.write_cursors(to)?;
         if let Some(records) = self.records {
             records.write_with(to, open_original).context("cannot copy the mirrors' sync state")?;
         }
         let mut failures = Vec::new();
-        for name in list_original(&self.from)?.into_iter().filter(|name| is_wanted(name)) {
+        let names = list_original(&self.from)?.into_iter();
+        for name in names.filter(|name| is_wanted(Class::of(name))) {
             let from = self.from.join(&name);
             let copied = copy_entry(&from, &to.join(&name));
             match copied.with_context(|| format!("cannot copy {}", from.display())) {
-                Err(error) if name.to_str().is_some_and(is_essential) => return Err(error),
+                Err(error) if Class::of(&name).is_essential() => return Err(error),
                 copied => failures.extend(copied.err()),
             }
         }
         File::open(to)?.sync_all()?;
         Ok(failures)
     }
-}
-
-/// Whether the generic file copy leaves out this entry of a data directory.
-pub(super) fn is_skipped(name: &OsStr) -> bool {
-    let name = name.to_string_lossy();
-    let is_listed =
-        |name: &str| DATA_FILE_ENTRIES.contains(&name) || SKIPPED_ENTRIES.contains(&name);
-    // These are the temporary files of `replace_file`.
-    let unfinished = name.strip_suffix(".new");
-    is_listed(&name)
-        || SKIPPED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-        || unfinished.is_some_and(|name| is_essential(name) || is_listed(name))
-}
-
-/// Whether the file holds the relay's identity or access state, so that a copy must include it.
-fn is_essential(name: &str) -> bool {
-    STATE_FILES.contains(&name) || name == relay_key::FILE || name == access::FILE
 }
 
 fn read_cursors(dir: &Path) -> io::Result<Vec<(PathBuf, Vec<u8>)>> {
@@ -256,6 +183,7 @@ pub(super) fn write_private(
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600 | original_mode & 0o100);
     let mut file = options.open(to)?;
+    inherit_owner(to);
     io::copy(content, &mut file)?;
     file.sync_all()
 }

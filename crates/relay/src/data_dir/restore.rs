@@ -27,7 +27,8 @@ use self::members::Members;
 pub use self::members::check_members;
 pub use self::origin::BackupAge;
 use self::origin::Origin;
-use super::copy::{CONSUMERS_DIR, MIRRORS_DIR, PUBLIC_IDS_FILE};
+use super::entries::{CONSUMERS_DIR, MIRRORS_DIR, PUBLIC_IDS_FILE};
+use super::invitations::SavedLedger;
 use super::policy::{PolicyState, SavedModeration};
 use super::{
     EVICTION_FILE, FilesCopy, access, backup_copies, invitations, non_member_file, read_file,
@@ -56,6 +57,7 @@ pub struct StateFiles {
     backup: Members,
     current: Members,
     backup_age: BackupAge,
+    backup_urls: Vec<String>,
     backup_origin: Option<Origin>,
     current_origin: Option<Origin>,
 }
@@ -67,8 +69,8 @@ impl StateFiles {
         let in_backup = Members::read(staging);
         ensure!(
             in_backup.lost.is_empty(),
-            "the backup {} is corrupt: {} cannot be read. Name another backup, or remove that from a \
-             copy of this one",
+            "the backup {} is corrupt: {} cannot be read. Name another backup, or remove that and \
+             backup.json from a copy of this one",
             backup.display(),
             in_backup.lost.join(" and ")
         );
@@ -76,11 +78,35 @@ impl StateFiles {
             backup: in_backup,
             current: Members::read(db),
             backup_age: age,
+            backup_urls: Vec::new(),
             backup_origin: Origin::read(staging),
             current_origin: Origin::read(db),
             db: db.into(),
             staging: staging.into(),
         })
+    }
+
+    /// Sets the URLs of the relay that was backed up, for the restored store to remember.
+    #[must_use]
+    pub fn with_backup_urls(self, urls: &[String]) -> Self {
+        Self { backup_urls: urls.to_vec(), ..self }
+    }
+
+    /// The URLs of the relay whose backup the current store was restored from, if any.
+    pub fn urls_of_current_origin(&self) -> &[String] {
+        self.current_origin.as_ref().map_or(&[], |origin| &origin.urls)
+    }
+
+    /// Whether the current store has allowlisted or invited anyone.
+    pub fn has_current_members(&self) -> bool {
+        let Members { moderation, ledger, .. } = &self.current;
+        moderation.as_ref().is_some_and(|saved| saved.moderation.allowed_pubkeys().next().is_some())
+            || ledger.has_changes_unknown_to(&SavedLedger::default())
+    }
+
+    /// Whether both stores have a relay key, and it is the same.
+    pub fn have_same_key(&self) -> bool {
+        self.backup.relay_key.is_some() && self.backup.relay_key == self.current.relay_key
     }
 
     /// The current store's files of members, bans or its key that are corrupt, and are ignored.
@@ -174,7 +200,7 @@ impl StateFiles {
             _ => u64::from_ne_bytes(random_bytes()),
         };
         let moderation = self.backup.moderation.as_ref().map_or(Value::Null, |it| it.to_value());
-        Some(Origin { branch, backup: self.backup_age, moderation })
+        Some(Origin { branch, backup: self.backup_age, moderation, urls: self.backup_urls.clone() })
     }
 
     /// Appends the current store's lines that the backup's file lacks. Both start with a header.

@@ -1,6 +1,6 @@
 //! Archives the replaced events of selected authors, even if the archive is otherwise disabled.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ops::Bound;
 
 use parking_lot::RwLock;
@@ -10,13 +10,17 @@ use super::{ArchiveCause, Owner, id_of_key, is_being_wiped, verified};
 use crate::Store;
 use crate::error::ReadError;
 
-/// The authors whose replaced events are archived, reference-counted by [`VersionKeeper`].
+/// The authors whose replaced events are archived.
 #[derive(Default)]
-pub(crate) struct ArchivedAuthors(RwLock<HashMap<PubKey, usize>>);
+pub(crate) struct ArchivedAuthors {
+    configured: RwLock<HashSet<PubKey>>,
+    /// Reference-counted by [`VersionKeeper`].
+    kept: RwLock<HashMap<PubKey, usize>>,
+}
 
 impl ArchivedAuthors {
     pub(crate) fn contains(&self, author: &PubKey) -> bool {
-        self.0.read().contains_key(author)
+        self.configured.read().contains(author) || self.kept.read().contains_key(author)
     }
 }
 
@@ -30,7 +34,7 @@ pub struct VersionKeeper {
 impl VersionKeeper {
     /// Starts archiving the replaced events of `authors`.
     pub fn new(store: &Store, authors: &[PubKey]) -> Self {
-        let mut kept = store.0.archived_authors.0.write();
+        let mut kept = store.0.archived_authors.kept.write();
         for author in authors {
             *kept.entry(*author).or_default() += 1;
         }
@@ -40,7 +44,7 @@ impl VersionKeeper {
 
 impl Drop for VersionKeeper {
     fn drop(&mut self) {
-        let mut kept = self.store.0.archived_authors.0.write();
+        let mut kept = self.store.0.archived_authors.kept.write();
         for author in &self.authors {
             kept.entry(*author).and_modify(|keepers| *keepers -= 1);
         }
@@ -49,6 +53,13 @@ impl Drop for VersionKeeper {
 }
 
 impl Store {
+    /// Archives the replaced events of these authors from now on, as well as those of any
+    /// [`VersionKeeper`]. Replaces the authors of an earlier call.
+    #[doc(hidden)]
+    pub fn set_archived_authors(&self, authors: HashSet<PubKey>) {
+        *self.0.archived_authors.configured.write() = authors;
+    }
+
     /// Whether this author's replaced versions move to the archive.
     pub fn archives_versions_of(&self, author: &PubKey) -> bool {
         self.0.options.archive || self.0.archived_authors.contains(author)

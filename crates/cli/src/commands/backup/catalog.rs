@@ -1,20 +1,20 @@
-//! The label that `backup` puts in each copy, and the list of copies in a backup directory.
+//! The copies in a backup directory, and which of them are newer than others.
+//!
+//! Neither measure can be trusted alone. A clock may be wrong, and a log may have been restored from
+//! an older copy. So one copy is newer than another only if its time and its log agree.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
-use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
-use zeolite_relay::system::identity::as_owner;
-use zeolite_store::CopySource;
+use jiff::tz::TimeZone;
+use zeolite_proto::Seq;
+use zeolite_relay::data_dir::is_unfinished_copy;
+use zeolite_store::{DATA_FILE, RepairSource};
 
-const LABEL_FILE: &str = "backup.json";
-const LABEL_VERSION: u64 = 1;
+use super::label::{self, Label, store_hash};
 
 /// The name prefix of the copies that `--keep` makes.
 const DATED_PREFIX: &str = "backup-";
@@ -22,104 +22,123 @@ const DATED_PREFIX: &str = "backup-";
 /// The name prefix of the copies made by the cron script in earlier releases' manuals.
 const SCRIPT_PREFIX: &str = "daily-";
 
-/// The UTC time in a copy's name. The cron script uses the same format, so the dates sort as strings.
+/// The name prefix of a copy that `--keep` is still writing or removing.
+pub(super) const SCRATCH_PREFIX: &str = "unfinished-";
+
+/// The UTC time in a copy's name. The cron script uses the same format.
 const DATE_FORMAT: &str = "%Y-%m-%dT%H%M%S%.3f";
 
-/// The contents of a copy's `backup.json`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::commands) struct Label {
-    /// The [`store_hash`] of the original. `None` if corruption made its id unreadable.
-    pub(in crate::commands) store: Option<String>,
-    /// Unix time in milliseconds, taken before the copy started.
-    pub(in crate::commands) made_at: u64,
-    /// For `--keep`, the copy's position in its directory, which a wrong clock cannot change.
-    pub(in crate::commands) serial: Option<u64>,
-}
-
-/// A copy in a backup directory. It has not been verified.
-#[derive(Clone, Debug)]
+/// A copy of a store. It has not been verified.
+#[derive(Clone, Debug, Default)]
 pub(in crate::commands) struct Copy {
     pub(in crate::commands) path: PathBuf,
     pub(in crate::commands) label: Option<Label>,
-}
-
-impl Label {
-    pub(super) fn new(source: &CopySource, serial: Option<u64>) -> Self {
-        let made_at = UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_millis() as u64);
-        let id = as_owner(|| source.id());
-        Self { store: id.map(store_hash), made_at, serial }
-    }
-
-    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        let Self { store, made_at, serial } = self;
-        let json =
-            json!({"version": LABEL_VERSION, "store": store, "made_at": made_at, "serial": serial});
-        let path = dir.join(LABEL_FILE);
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-        file.write_all(json.to_string().as_bytes())?;
-        file.sync_all()
-    }
+    /// The [`store_hash`] of the original.
+    pub(in crate::commands) store: Option<String>,
+    /// Unix time in milliseconds, from the label or else the name.
+    pub(in crate::commands) made_at: Option<u64>,
+    pub(in crate::commands) last_seq: Option<Seq>,
+    pub(in crate::commands) events: Option<u64>,
+    /// The files that are known to be missing or cut short.
+    pub(in crate::commands) missing: Vec<String>,
+    /// Whether a writer has opened it as a store, so that it may have changed since it was made.
+    is_used: bool,
 }
 
 impl Copy {
-    pub(super) fn serial(&self) -> Option<u64> {
-        self.label.as_ref()?.serial
-    }
-
-    /// Whether `--keep` made this copy of `store`, and it has not been renamed since.
-    pub(super) fn is_dated_copy_of(&self, store: &str) -> bool {
-        let name = self.path.file_name().unwrap_or_default().to_string_lossy();
-        name.starts_with(DATED_PREFIX)
-            && self.serial().is_some()
-            && self.label.as_ref().is_some_and(|label| label.store.as_deref() == Some(store))
-    }
-}
-
-/// Identifies a store without revealing its id, which is a secret.
-pub(in crate::commands) fn store_hash(id: [u8; 16]) -> String {
-    faster_hex::hex_string(&Sha256::new_with_prefix(LABEL_FILE).chain_update(id).finalize()[..16])
-}
-
-/// Returns `None` if the label is missing or unreadable, or has a later version.
-pub(in crate::commands) fn read_label(dir: &Path) -> Option<Label> {
-    let json: Value = serde_json::from_slice(&fs::read(dir.join(LABEL_FILE)).ok()?).ok()?;
-    let label = Label {
-        store: json["store"].as_str().map(str::to_owned),
-        made_at: json["made_at"].as_u64()?,
-        serial: json["serial"].as_u64(),
-    };
-    (json["version"] == LABEL_VERSION).then_some(label)
-}
-
-/// Lists the `backup-DATE` and `daily-*` copies in `dir`, oldest first.
-pub(in crate::commands) fn list(dir: &Path) -> io::Result<Vec<Copy>> {
-    let mut dated = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let entry = entry?;
-        let path = entry.path();
-        if let Some(date) = entry.file_name().to_str().and_then(date_in_name)
-            && path.is_dir()
-        {
-            dated.push((date.to_owned(), Copy { label: read_label(&path), path }));
+    pub(in crate::commands) fn read(path: &Path) -> Self {
+        let label = Label::read(path);
+        let source = RepairSource::open(path).ok();
+        let is_used = path.join("zeolite.lock").exists();
+        let missing = match &label {
+            _ if is_used => Vec::new(),
+            Some(label) if !label.files.is_empty() => label.missing_files(path),
+            _ if !path.join(DATA_FILE).exists() => vec![DATA_FILE.to_owned()],
+            None if time_in_name(path, DATED_PREFIX).is_some() => vec![label::FILE.to_owned()],
+            _ => Vec::new(),
+        };
+        let store = source.as_ref().and_then(RepairSource::id).map(store_hash);
+        let named_at = time_in_name(path, DATED_PREFIX).or(time_in_name(path, SCRIPT_PREFIX));
+        Self {
+            path: path.into(),
+            store: store.or_else(|| label.as_ref()?.store.clone()),
+            made_at: label.as_ref().map(|label| label.made_at).or(named_at),
+            last_seq: source.as_ref().and_then(RepairSource::last_seq),
+            events: source.as_ref().and_then(RepairSource::events),
+            label,
+            missing,
+            is_used,
         }
     }
-    dated.sort_by(|(a, _), (b, _)| a.cmp(b));
-    let mut copies: Vec<_> = dated.into_iter().map(|(_, copy)| copy).collect();
-    // The clock may have been wrong, so numbered copies swap places until they are in serial order.
-    let mut numbered: Vec<_> =
-        copies.iter().filter(|copy| copy.serial().is_some()).cloned().collect();
-    numbered.sort_by_key(Copy::serial);
-    for (place, copy) in copies.iter_mut().filter(|copy| copy.serial().is_some()).zip(numbered) {
-        *place = copy;
+
+    /// Whether it has all its files, and its log can be measured.
+    pub(in crate::commands) fn is_whole(&self) -> bool {
+        self.missing.is_empty() && self.last_seq.is_some()
     }
+
+    /// Whether this is a whole copy of the same store as `other`, and at least as new by both measures.
+    pub(in crate::commands) fn supersedes(&self, other: &Self) -> bool {
+        let is_no_older = match self.made_at.zip(other.made_at) {
+            Some((own, theirs)) => own >= theirs && self.last_seq >= other.last_seq,
+            None => self.made_at.is_some() && other.is_whole() && self.last_seq > other.last_seq,
+        };
+        let is_other_store = other.store.is_some() && other.store != self.store;
+        self.is_whole() && is_no_older && !is_other_store
+    }
+
+    /// Whether `--keep` made this copy of `store`, and it has not been renamed or used since.
+    pub(super) fn is_prunable_copy_of(&self, store: &str) -> bool {
+        time_in_name(&self.path, DATED_PREFIX).is_some()
+            && self.label.as_ref().is_some_and(|label| label.is_rotated)
+            && self.store.as_deref() == Some(store)
+            && !self.is_used
+            && !self.path.is_symlink()
+    }
+}
+
+/// Whether `path` is a copy or part of one, or a directory that is inaccessible and so may be one.
+pub(in crate::commands) fn is_copy(path: &Path) -> bool {
+    let has = |name: &str| {
+        File::open(path.join(name)).err().is_none_or(|error| error.kind() != ErrorKind::NotFound)
+    };
+    let is_dated = time_in_name(path, DATED_PREFIX).is_some();
+    path.is_dir() && (is_dated || has(label::FILE) || has(DATA_FILE))
+}
+
+/// Lists the copies in `dir`, oldest first by their time.
+pub(in crate::commands) fn list(dir: &Path) -> io::Result<Vec<Copy>> {
+    let mut copies = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        let is_unfinished = name.starts_with(SCRATCH_PREFIX) || is_unfinished_copy(&path);
+        if is_copy(&path) && !is_unfinished && name != "lost+found" {
+            copies.push(Copy::read(&path));
+        }
+    }
+    copies.sort_by(|a, b| (a.made_at, &a.path).cmp(&(b.made_at, &b.path)));
     Ok(copies)
 }
 
-fn date_in_name(name: &str) -> Option<&str> {
-    match name.strip_prefix(DATED_PREFIX) {
-        Some(date) => DateTime::strptime(DATE_FORMAT, date).is_ok().then_some(date),
-        None => name.strip_prefix(SCRIPT_PREFIX),
-    }
+/// Pairs each of the [listed](list) `copies` with the number of others that supersede it, and sorts
+/// them by that number, highest first. Copies dated after `now` were made with another clock, and
+/// count as the oldest, so that they don't stay until that date.
+pub(super) fn rank(mut copies: Vec<Copy>, now: u64) -> Vec<(usize, Copy)> {
+    copies.sort_by_key(|copy| copy.made_at <= Some(now));
+    // Positions stand in for the times, which also breaks ties.
+    (0..).zip(&mut copies).for_each(|(position, copy)| copy.made_at = Some(position));
+    let newer_than = |copy: &Copy| {
+        copies.iter().filter(|other| other.path != copy.path && other.supersedes(copy)).count()
+    };
+    let mut ranked = Vec::from_iter(copies.iter().map(|copy| (newer_than(copy), copy.clone())));
+    ranked.sort_by_key(|(newer, _)| std::cmp::Reverse(*newer));
+    ranked
+}
+
+fn time_in_name(path: &Path, prefix: &str) -> Option<u64> {
+    let date = path.file_name()?.to_str()?.strip_prefix(prefix)?;
+    let time = TimeZone::UTC.to_timestamp(DateTime::strptime(DATE_FORMAT, date).ok()?).ok()?;
+    time.as_millisecond().try_into().ok()
 }
 
 /// Returns an unused `backup-DATE` path in `dir`, for the Unix time `made_at` in milliseconds.
@@ -131,5 +150,32 @@ pub(super) fn new_path(dir: &Path, mut made_at: u64) -> anyhow::Result<PathBuf> 
             return Ok(path);
         }
         made_at += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_is_superseded_only_by_those_that_are_as_new_by_both_measures() {
+        for (name, times_and_seqs, expected) in [
+            ("in order", &[(1, 10), (2, 20), (3, 30)][..], &[2, 1, 0][..]),
+            ("no new events", &[(1, 10), (2, 10), (2, 10)], &[2, 1, 0]),
+            ("an old machine still runs", &[(1, 10), (2, 60), (3, 10), (4, 10)], &[3, 0, 1, 0]),
+            ("a clock was behind", &[(0, 30), (2, 20), (3, 40)], &[1, 1, 0]),
+            ("a clock was ahead", &[(2, 20), (3, 30), (900, 10)], &[1, 0, 2]),
+            ("the longest log is in the future", &[(2, 20), (3, 30), (900, 40)], &[1, 0, 0]),
+        ] {
+            let copies = times_and_seqs.iter().enumerate().map(|(nth, (time, seq))| Copy {
+                path: nth.to_string().into(),
+                made_at: Some(*time),
+                last_seq: Some(Seq(*seq)),
+                ..Copy::default()
+            });
+            let mut ranked = rank(copies.collect(), 100);
+            ranked.sort_by_key(|(_, copy)| copy.path.clone());
+            assert_eq!(Vec::from_iter(ranked.iter().map(|(newer, _)| *newer)), expected, "{name}");
+        }
     }
 }

@@ -7,6 +7,7 @@
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use indicatif::HumanBytes;
@@ -17,33 +18,47 @@ use zeolite_relay::data_dir::restore::check_members;
 use zeolite_relay::system::identity::at_named_path;
 use zeolite_store::{DATA_FILE, check_store};
 
-use super::catalog::{self, Copy, Label};
-use super::space::{Disk, copies_to_remove};
+use super::catalog::{self, Copy};
+use super::label::{Label, now_ms};
+use super::space::{self, Disk, copies_to_remove};
 use super::{Copied, copy_snapshot, open_source, write_copy};
 use crate::commands::store::ensure_exists;
 use crate::commands::{Exit, check, disk, output_dir, terminal};
 
+/// How long to wait for freed space that the new copy needs, and for space that a later run needs.
+const WAIT_BEFORE_COPY: Duration = Duration::from_secs(40);
+const WAIT_AFTER_COPY: Duration = Duration::from_secs(10);
+
 pub(super) fn run(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<Exit> {
     ensure_exists(config)?;
-    let lock = at_named_path(dir, || lock_dir(dir));
-    // The run that holds the lock reports its own outcome.
-    if let Err(TryLockError::WouldBlock) = lock {
-        bail!("another backup is writing to {}; try again when it has finished", dir.display());
-    }
+    let lock = match at_named_path(dir, || lock_dir(dir)) {
+        // The run that holds the lock reports its own outcome.
+        Err(TryLockError::WouldBlock) => {
+            bail!("another backup is writing to {}; try again when it has finished", dir.display())
+        }
+        lock => lock.map_err(io::Error::from),
+    };
     let run = BackupRun::begin(&config.db, dir);
     let rotated = match &lock {
         Ok(_) => at_named_path(dir, || rotate(dir, keep, config)),
         Err(error) => Err(anyhow::anyhow!("cannot use {}: {error}", dir.display())),
     };
-    let error = match &rotated {
-        Ok((copied, _)) => copied.failures.first(),
-        Err(error) => Some(error),
+    let (error, shortage) = match &rotated {
+        Ok(rotated) => (rotated.copied.failures.first(), rotated.shortage.clone()),
+        Err(error) => (Some(error), None),
     };
-    let recorded = run.and_then(|run| run.finish(error.map(|error| format!("{error:#}"))));
-    if let Err(error) = recorded {
+    let error = error.map(|error| format!("{error:#}"));
+    if let Err(error) = run.and_then(|run| run.with_shortage(shortage).finish(error)) {
         terminal::warn(format_args!("`status` will not know about this backup: {error}"));
     }
-    rotated.map(|(_, exit)| exit)
+    rotated.map(|rotated| rotated.exit)
+}
+
+struct Rotated {
+    copied: Copied,
+    exit: Exit,
+    /// How the disk falls short of what the copies and the store need.
+    shortage: Option<String>,
 }
 
 fn lock_dir(dir: &Path) -> Result<File, TryLockError> {
@@ -53,25 +68,25 @@ fn lock_dir(dir: &Path) -> Result<File, TryLockError> {
     Ok(file)
 }
 
-fn rotate(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<(Copied, Exit)> {
+fn rotate(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<Rotated> {
     ensure!(
         !dir.join(DATA_FILE).exists(),
         "{} is a store or a single backup; with --keep, name a directory to hold the copies",
         dir.display()
     );
-    let last_serial = catalog::list(dir)?.iter().filter_map(Copy::serial).max().unwrap_or(0);
-    let label = Label::new(&open_source(config)?, Some(last_serial.saturating_add(1)));
+    let label = Label::new(&open_source(config)?, config, true);
     let store = label.store.as_deref();
     let store = store.with_context(|| format!("{}: {REPAIR_ADVICE}", config.db.display()))?;
     // Machines that share a network file system may not see each other's lock.
-    let scratch = dir.join(format!("unfinished-{store}"));
-    let rotation = Rotation { dir, keep, config, store, scratch };
+    let scratch = dir.join(format!("{}{store}", catalog::SCRATCH_PREFIX));
+    let mut rotation = Rotation { dir, keep, config, store, scratch, is_short_of_copies: false };
     rotation.remove_scratch()?;
-    rotation.make_space()?;
-    let (path, copied) = rotation.add_copy(&label)?;
+    let (path, copied) = rotation.fit_copy(&label)?;
     let exit = copied.report(&path);
-    rotation.prune().context("the backup was made, but older copies cannot be removed")?;
-    Ok((copied, exit))
+    let pruned = rotation.prune(&path);
+    let shortage = pruned.context("the backup was made, but older copies cannot be removed")?;
+    shortage.iter().for_each(terminal::warn);
+    Ok(Rotated { copied, exit, shortage })
 }
 
 struct Rotation<'a> {
@@ -81,34 +96,50 @@ struct Rotation<'a> {
     /// The store's hash, as in its copies' labels.
     store: &'a str,
     scratch: PathBuf,
+    /// Whether a copy that `keep` asks for has been removed for its space.
+    is_short_of_copies: bool,
 }
 
 impl Rotation<'_> {
-    /// The copies that may be pruned, oldest first.
-    fn own_copies(&self) -> io::Result<Vec<PathBuf>> {
-        let copies = catalog::list(self.dir)?.into_iter();
-        let paths = copies.filter(|copy| copy.is_dated_copy_of(self.store)).map(|copy| copy.path);
-        // A writer's lock file means that the copy has been used as a store, and may have new events.
-        Ok(paths.filter(|path| !path.is_symlink() && !path.join("zeolite.lock").exists()).collect())
+    /// The copies that may be pruned, [ranked](catalog::rank).
+    fn own_copies(&self) -> io::Result<Vec<(usize, Copy)>> {
+        let mut copies = catalog::list(self.dir)?;
+        copies.retain(|copy| copy.is_prunable_copy_of(self.store));
+        Ok(catalog::rank(copies, now_ms()))
     }
 
-    /// Prunes ahead of time if the new copy would not fit otherwise, or every later run would fail
-    /// too. On another disk, this removes only the copies in excess of `keep`.
-    fn make_space(&self) -> anyhow::Result<()> {
+    /// Adds a copy, after making space for it if necessary.
+    fn fit_copy(&mut self, label: &Label) -> anyhow::Result<(PathBuf, Copied)> {
         let disk = Disk::measure(&self.config.db, self.dir)?;
+        // Some network file systems always report 0, so only a failed write proves that it is true.
+        if disk.free_bytes == 0 && !disk.has_store {
+            match self.add_copy(label) {
+                Err(error) if disk::is_disk_full_error(&error, self.dir) => {}
+                added => return added,
+            }
+        }
+        self.make_space(&disk)?;
+        self.add_copy(label)
+    }
+
+    /// Prunes ahead of time if the new copy would not fit otherwise, or every later run would fail too.
+    fn make_space(&mut self, disk: &Disk) -> anyhow::Result<()> {
         let copies = self.own_copies()?;
-        let kept_min = if disk.has_store { 1 } else { self.keep };
-        let sizes = sizes_of(&copies[..copies.len().saturating_sub(kept_min)]);
-        let count = copies_to_remove(&sizes, disk.free_bytes, disk.bytes_for_copy());
-        let (Some(count @ 1..), Some(newest)) = (count, copies.last()) else { return Ok(()) };
-        for path in [&self.config.db, newest] {
+        let (older, newest) = copies.split_at(copies.partition_point(|(newer, _)| *newer > 0));
+        let count = copies_to_remove(&sizes_of(older), disk.free_bytes, disk.bytes_for_copy());
+        let Some(count @ 1..) = count else { return Ok(()) };
+        let newest = newest.iter().filter(|(_, copy)| copy.is_whole()).map(|(_, copy)| &copy.path);
+        for path in newest.chain([&self.config.db]) {
             at_named_path(path, || verify(path)).with_context(|| {
                 let (full, path) = (disk::full_message(self.dir), path.display());
                 format!("{full}. Older copies are kept, because {path} fails its check")
             })?;
         }
         terminal::warn("the new copy does not fit on the disk, so the oldest are removed first");
-        copies[..count].iter().try_for_each(|path| self.remove(path))
+        self.is_short_of_copies = older[count - 1].0 + 1 < self.keep;
+        self.remove(&older[..count])?;
+        space::wait_for(self.dir, disk.bytes_for_copy(), WAIT_BEFORE_COPY);
+        Ok(())
     }
 
     fn add_copy(&self, label: &Label) -> anyhow::Result<(PathBuf, Copied)> {
@@ -130,45 +161,68 @@ impl Rotation<'_> {
         Ok((path, copied))
     }
 
-    /// Removes the copies in excess of `keep`, and any more that the store needs the space of.
-    fn prune(&self) -> anyhow::Result<()> {
+    /// Removes the copies in excess of `keep`, and any more that the store needs the space of. Returns
+    /// what the disk is too small for.
+    fn prune(&self, new: &Path) -> anyhow::Result<Option<String>> {
         let disk = Disk::measure(&self.config.db, self.dir)?;
-        let copies = self.own_copies()?;
-        let older = &copies[..copies.len().saturating_sub(1)];
+        let mut older = self.own_copies()?;
+        let own_count = older.len();
+        older.retain(|(newer, copy)| *newer > 0 && copy.path != new);
+        let sizes = sizes_of(&older);
+        let to_free = |bytes: u64| copies_to_remove(&sizes, disk.free_bytes, bytes);
         let limit = self.config.store.events_bytes_max.map(|bytes| bytes as u64);
         let wanted_bytes = disk.bytes_to_leave(limit);
-        let for_space = copies_to_remove(&sizes_of(older), disk.free_bytes, wanted_bytes);
-        let excess = copies.len().saturating_sub(self.keep);
-        let count = for_space.unwrap_or(older.len()).max(excess);
-        older[..count].iter().try_for_each(|path| self.remove(path))?;
+        let is_conflict = to_free(wanted_bytes).is_none();
+        // If the store cannot reach its limit anyway, copies give way only as it grows.
+        let for_space = to_free(wanted_bytes).or(to_free(disk.bytes_to_leave(None))).unwrap_or(0);
+        let excess = older.partition_point(|(newer, _)| *newer >= self.keep);
+        let count = for_space.max(excess);
+        self.remove(&older[..count])?;
+        if count > 0 {
+            let expected_bytes = disk.free_bytes.saturating_add(sizes[..count].iter().sum());
+            let needed_bytes =
+                disk.bytes_for_copy().max(if is_conflict { 0 } else { wanted_bytes });
+            space::wait_for(self.dir, expected_bytes.min(needed_bytes), WAIT_AFTER_COPY);
+        }
 
-        let (kept, keep, dir) = (copies.len() - count, self.keep, self.dir.display());
+        let (kept, keep, dir) = (own_count - count, self.keep, self.dir.display());
         terminal::say(format_args!("verified; keeping {kept} of {keep} copies in {dir}"));
-        if count > excess || for_space.is_none() {
-            let verdict = match for_space {
-                Some(_) => format!("only {kept} of {keep} copies fit"),
-                None => "even one copy leaves too little space".to_owned(),
-            };
-            terminal::warn(format_args!(
-                "{verdict} on the store's own disk, where {} must stay free for the store to grow \
-                 and for the next backup; back up to another disk, or lower store.events_bytes_max",
-                HumanBytes(wanted_bytes)
-            ));
+        if kept > keep {
+            terminal::say(
+                "the extra copies have a later date or a longer log than the newer ones, because of a \
+                 wrong clock, a restore or another machine",
+            );
         }
         let others = catalog::list(self.dir)?.len().saturating_sub(kept);
         if others > 0 {
             terminal::say(format_args!(
-                "{others} more will never be pruned: they were made by a script or from another \
-                 store, or a relay has run on them"
+                "{others} more will never be pruned: they were made without --keep, by another user \
+                 or from another store, or have been renamed or used as a store"
             ));
         }
-        Ok(())
+        let verdict = if is_conflict {
+            "even one copy leaves too little space".to_owned()
+        } else if count > excess || self.is_short_of_copies {
+            format!("only {kept} of {keep} copies fit")
+        } else {
+            return Ok(None);
+        };
+        if !disk.has_store {
+            return Ok(Some(format!("{verdict} on the disk; enlarge it, or lower --keep")));
+        }
+        Ok(Some(format!(
+            "{verdict} on the store's own disk, where {} must stay free for the store to grow and for \
+             the next backup; back up to another disk, or lower store.events_bytes_max",
+            HumanBytes(wanted_bytes)
+        )))
     }
 
-    fn remove(&self, copy: &Path) -> anyhow::Result<()> {
-        self.rename(copy, &self.scratch)?;
-        self.remove_scratch()?;
-        terminal::say(format_args!("removed {}", copy.display()));
+    fn remove(&self, copies: &[(usize, Copy)]) -> anyhow::Result<()> {
+        for (_, copy) in copies {
+            self.rename(&copy.path, &self.scratch)?;
+            self.remove_scratch()?;
+            terminal::say(format_args!("removed {}", copy.path.display()));
+        }
         Ok(())
     }
 
@@ -186,9 +240,9 @@ impl Rotation<'_> {
 }
 
 /// The size of each copy's data file. The other files are negligible.
-fn sizes_of(copies: &[PathBuf]) -> Vec<u64> {
-    let size = |copy: &PathBuf| copy.join(DATA_FILE).metadata().map_or(0, |file| file.len());
-    copies.iter().map(size).collect()
+fn sizes_of(copies: &[(usize, Copy)]) -> Vec<u64> {
+    let size = |copy: &Copy| copy.path.join(DATA_FILE).metadata().map_or(0, |file| file.len());
+    copies.iter().map(|(_, copy)| size(copy)).collect()
 }
 
 /// Runs the same checks as `check`.

@@ -2,6 +2,8 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use zeolite_store::{DATA_FILE, free_on_disk};
@@ -11,7 +13,7 @@ const MIB: u64 = 1 << 20;
 /// The disk that holds a backup directory.
 pub(super) struct Disk {
     pub(super) free_bytes: u64,
-    /// Whether the store is on this disk too.
+    /// Whether the store draws on the same free space.
     pub(super) has_store: bool,
     /// The size of the store's file, and so of a new copy.
     store_bytes: u64,
@@ -19,10 +21,14 @@ pub(super) struct Disk {
 
 impl Disk {
     pub(super) fn measure(db: &Path, dir: &Path) -> anyhow::Result<Self> {
-        let file = db.join(DATA_FILE).metadata()?;
+        let data_file = db.join(DATA_FILE);
+        let file = data_file.metadata()?;
+        // Btrfs subvolumes and ZFS datasets have their own device numbers, but report their pool's free
+        // space. A write between the two calls can make it differ, so there are several attempts.
+        let is_same_pool = (0..5).any(|_| free_on_disk(dir) == free_on_disk(&data_file));
         Ok(Self {
             free_bytes: free_on_disk(dir).unwrap_or(0) as u64,
-            has_store: dir.metadata()?.dev() == file.dev(),
+            has_store: is_same_pool || dir.metadata()?.dev() == file.dev(),
             store_bytes: file.len(),
         })
     }
@@ -42,6 +48,18 @@ impl Disk {
         let full_bytes = limit.map_or(0, |limit| limit.saturating_add(limit / 4));
         let growth = full_bytes.saturating_sub(self.store_bytes);
         growth.saturating_add(headroom(full_bytes)).max(self.bytes_for_copy())
+    }
+}
+
+/// Waits until removals have raised the free space in `dir` to `bytes`. Btrfs and ZFS free space in
+/// the background, and never if a snapshot holds it.
+pub(super) fn wait_for(dir: &Path, bytes: u64, timeout: Duration) {
+    let deadline = Instant::now() + timeout;
+    let is_short = || free_on_disk(dir).is_some_and(|free| (free as u64) < bytes);
+    while is_short() && Instant::now() < deadline {
+        #[cfg(target_os = "linux")]
+        let _only_speeds_it_up = std::fs::File::open(dir).map(rustix::fs::syncfs);
+        thread::sleep(Duration::from_millis(500));
     }
 }
 

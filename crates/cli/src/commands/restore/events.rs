@@ -8,7 +8,9 @@ use std::path::Path;
 use zeolite_policy::Moderation;
 use zeolite_proto::{EventRef, Timestamp};
 use zeolite_relay::system::clock::now;
-use zeolite_store::{ArchivePart, DATA_FILE, MergeReport, Removal, RepairSource, Store, Writer};
+use zeolite_store::{
+    ArchivePart, DATA_FILE, MergeReport, Removal, RepairSource, Store, Writer, inherit_owner,
+};
 
 use super::source::Backup;
 use crate::commands::repair::explain_error;
@@ -20,7 +22,8 @@ pub(super) fn copy_data_file(backup: &Backup, staging: &Path) -> io::Result<()> 
     let template = "copying the backup {wide_bar} {bytes}/{total_bytes} (left: {eta})";
     let bar = terminal::progress_bar(Some(bytes), template);
     let path = staging.join(DATA_FILE);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
+    inherit_owner(&path);
     let mut reader = io::BufReader::with_capacity(1 << 20, bar.wrap_read(&backup.data_file));
     let copied = io::copy(&mut reader, &mut file).and_then(|_| file.sync_all());
     bar.finish_and_clear();

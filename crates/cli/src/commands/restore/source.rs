@@ -1,36 +1,40 @@
 //! Finds, opens and verifies the backup to restore. Nothing here modifies it.
 
 use std::fs::File;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use indicatif::HumanDuration;
+use jiff::Timestamp;
 use zeolite_relay::config::Config;
 use zeolite_relay::data_dir::is_unfinished_copy;
 use zeolite_relay::system::identity::at_named_path;
+use zeolite_relay::system::permissions;
 use zeolite_store::{DATA_FILE, RepairSource};
 
-use crate::commands::backup::catalog::{self, Copy, Label};
+use crate::commands::backup::catalog::{self, Copy};
+use crate::commands::backup::label;
 use crate::commands::repair::explain_error;
 use crate::commands::{check, in_use, terminal};
 
-type StoreId = [u8; 16];
+/// How many of an incomplete copy's missing files an error names.
+const NAMED_FILES_MAX: usize = 8;
 
 /// An intact backup. No relay can start on it while this exists.
 pub(super) struct Backup {
-    pub(super) path: PathBuf,
+    pub(super) copy: Copy,
     pub(super) store: RepairSource,
     pub(super) data_file: File,
-    pub(super) label: Option<Label>,
+    /// Whether it has no list of its files, and lacks one that its data file implies.
+    seems_incomplete: bool,
 }
 
 impl Backup {
-    /// `named` is a backup, or a directory of dated backups.
-    pub(super) fn open(
-        named: &Path,
-        current_id: Option<StoreId>,
-        config: &Config,
-    ) -> anyhow::Result<Self> {
-        let path = at_named_path(named, || find(named, current_id))?;
+    /// `named` is a backup, or a directory of backups.
+    pub(super) fn open(named: &Path, config: &Config) -> anyhow::Result<Self> {
+        let path = at_named_path(named, || find(named))?;
         at_named_path(&path, || Self::open_copy(&path, config))
     }
 
@@ -42,6 +46,8 @@ impl Backup {
             "{name} is or contains the store to restore into; name a backup, and pass the same \
              --config or --db as the relay"
         );
+        let copy = Copy::read(path);
+        ensure_complete(&copy)?;
         let advice =
             "name a backup rather than a running relay's store, or use `backup` to make one";
         let store = RepairSource::open(path).map_err(|error| in_use(explain_error(error), advice));
@@ -56,12 +62,53 @@ impl Backup {
             );
         }
         let data_file = File::open(path.join(DATA_FILE))?;
-        Ok(Self { path: path.into(), store, data_file, label: catalog::read_label(path) })
+        let is_listed = copy.label.as_ref().is_some_and(|label| !label.files.is_empty());
+        let seems_incomplete =
+            !is_listed && store.access_note().is_some() && !path.join("access.json").exists();
+        Ok(Self { copy, store, data_file, seems_incomplete })
+    }
+
+    /// The URLs of the relay that was backed up. Empty if they are unknown.
+    pub(super) fn urls(&self) -> &[String] {
+        self.copy.label.as_ref().map_or(&[], |label| &label.urls)
+    }
+
+    pub(super) fn describe_age(&self) -> String {
+        let Some(made_at) = self.copy.made_at else {
+            return format!("The backup's age is unknown, because it has no {}.", label::FILE);
+        };
+        let age = match label::now_ms().checked_sub(made_at) {
+            Some(age_ms) => format!("{} ago", HumanDuration(Duration::from_millis(age_ms))),
+            None => "which is in the future, so a clock is wrong".to_owned(),
+        };
+        format!("The backup was made on {}, {age}.", date(made_at))
+    }
+
+    pub(super) fn incompleteness_warning(&self) -> Option<String> {
+        self.seems_incomplete.then(|| {
+            "the backup lacks files that its store had, so members, bans or the relay's key may be \
+             missing. If its transfer was cut short, finish that, and restore it again"
+                .to_owned()
+        })
     }
 }
 
-/// Returns `named` if it is a backup, or else the newest copy in it.
-fn find(named: &Path, current_id: Option<StoreId>) -> anyhow::Result<PathBuf> {
+fn ensure_complete(copy: &Copy) -> anyhow::Result<()> {
+    let Copy { path, missing, .. } = copy;
+    let named = missing[..missing.len().min(NAMED_FILES_MAX)].join(", ");
+    let more = if missing.len() > NAMED_FILES_MAX { " and more" } else { "" };
+    ensure!(
+        missing.is_empty(),
+        "the backup {} is incomplete; missing or cut short: {named}{more}. Transfer it again, or name \
+         another backup. If there is none, rename it and remove any {} from it to restore what is left",
+        path.display(),
+        label::FILE
+    );
+    Ok(())
+}
+
+/// Returns `named` if it is a backup, or else the copy in it that supersedes all others.
+fn find(named: &Path) -> anyhow::Result<PathBuf> {
     let name = named.display();
     let entry = named.metadata().with_context(|| format!("cannot read the backup {name}"))?;
     ensure!(
@@ -69,54 +116,63 @@ fn find(named: &Path, current_id: Option<StoreId>) -> anyhow::Result<PathBuf> {
         "{name} is a file, and a backup is a directory. Unpack an archive first; to load an export, \
          use `import`"
     );
-    if named.join(DATA_FILE).exists() {
+    ensure_accessible(named)?;
+    ensure!(!is_unfinished_copy(named), "{name} is an unfinished copy; name another backup");
+    if catalog::is_copy(named) {
         return Ok(named.into());
     }
-    ensure!(!is_unfinished_copy(named), "{name} is an unfinished copy; name another backup");
-    let mut copies = catalog::list(named).with_context(|| format!("cannot read {name}"))?;
-    copies.retain(|copy| !is_unfinished_copy(&copy.path));
-    let stores = newest_of_each_store(copies);
-    let Some((newest, others)) = stores.split_first() else {
-        bail!(
-            "{name} is not a backup: it has neither a {DATA_FILE} nor dated copies. Name a directory \
-             that `backup` wrote to"
-        );
-    };
-    // After a loss, the newest copy may be of the empty store that took the real one's place.
-    let is_largest = others.iter().all(|other| other.events < newest.events);
-    if others.is_empty() || (newest.id == current_id && is_largest) {
+    let copies = catalog::list(named).with_context(|| format!("cannot read {name}"))?;
+    copies.iter().try_for_each(|copy| ensure_accessible(&copy.path))?;
+    ensure!(
+        !copies.is_empty(),
+        "{name} is not a backup: it has neither a {DATA_FILE} nor any copies. Name a directory that \
+         `backup` wrote to"
+    );
+    let is_newest =
+        |copy: &&Copy| copies.iter().all(|other| other.path == copy.path || copy.supersedes(other));
+    if let Some(newest) = copies.iter().rfind(is_newest) {
         return Ok(newest.path.clone());
     }
-    let describe = |copy: &Candidate| {
-        format!("\n  {} (events: {})", copy.path.display(), copy.events.unwrap_or_default())
-    };
-    bail!(
-        "{name} holds copies of several stores, so name the one to restore. The newest copy of each \
-         is:{}",
-        stores.iter().map(describe).collect::<String>()
-    )
+    bail!("{}", describe_choice(named, &copies))
 }
 
-struct Candidate {
-    path: PathBuf,
-    id: Option<StoreId>,
-    events: Option<u64>,
-}
-
-/// Takes copies oldest first, and returns them newest first. A copy whose id is unreadable counts
-/// only if it is the newest, so that it is reported as corrupt rather than skipped.
-fn newest_of_each_store(copies: Vec<Copy>) -> Vec<Candidate> {
-    let mut newest: Vec<Candidate> = Vec::new();
-    for Copy { path, .. } in copies.into_iter().rev() {
-        let store = RepairSource::open(&path).ok();
-        let id = store.as_ref().and_then(RepairSource::id);
-        let copy = Candidate { path, id, events: store.as_ref().and_then(RepairSource::events) };
-        if id.is_none() && newest.is_empty() {
-            return vec![copy];
+/// Fails with advice if `dir` or its data file belongs to another user.
+fn ensure_accessible(dir: &Path) -> anyhow::Result<()> {
+    match File::open(dir.join(DATA_FILE)) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            let error = anyhow::anyhow!("cannot read the backup {}: {error}", dir.display());
+            Err(permissions::explain(error, Some(dir)))
         }
-        if id.is_some() && newest.iter().all(|known| known.id != id) {
-            newest.push(copy);
-        }
+        _ => Ok(()),
     }
-    newest
+}
+
+/// Explains why none of the `copies` is the newest, and lists them, latest first.
+fn describe_choice(dir: &Path, copies: &[Copy]) -> String {
+    let mut stores: Vec<&String> = Vec::new();
+    let mut lines = String::new();
+    for copy in copies.iter().rev() {
+        let events = copy.events.map_or("unknown".to_owned(), |events| events.to_string());
+        let mut facts = vec![copy.made_at.map_or("no date".to_owned(), date)];
+        if let Some(store) = &copy.store {
+            stores.extend((!stores.contains(&store)).then_some(store));
+            facts.push(format!("store {}", store.chars().take(8).collect::<String>()));
+        }
+        facts.extend(copy.label.iter().flat_map(|label| label.urls.first().cloned()));
+        facts.extend((!copy.is_whole()).then(|| "incomplete or corrupt".to_owned()));
+        lines += &format!("\n  {} (events: {events}) {}", copy.path.display(), facts.join(", "));
+    }
+    let why = if stores.len() > 1 {
+        "holds copies of several stores"
+    } else if copies.last().is_some_and(|latest| !latest.is_whole()) {
+        "ends with a copy that is incomplete or corrupt"
+    } else {
+        "has no copy that is the newest by both its date and its events"
+    };
+    format!("{} {why}, so name the one to restore:{lines}", dir.display())
+}
+
+fn date(unix_ms: u64) -> String {
+    let time = Timestamp::from_millisecond(unix_ms.cast_signed()).unwrap_or(Timestamp::MAX);
+    time.strftime("%Y-%m-%d at %H:%M UTC").to_string()
 }

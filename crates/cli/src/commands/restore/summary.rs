@@ -19,7 +19,7 @@ pub(super) struct Summary {
     /// The base's events that were removed because of a ban.
     pub(super) banned: u64,
     pub(super) restored_events: u64,
-    /// Sentences about the members, bans and key.
+    /// Sentences about the backup, and the members, bans and key.
     pub(super) notes: Vec<String>,
     /// Things that the operator has to act on. They make the exit code 3.
     pub(super) warnings: Vec<String>,

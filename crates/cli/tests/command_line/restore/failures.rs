@@ -8,7 +8,7 @@ use super::backed_up;
 use crate::repair::{all_files, corrupt};
 
 #[track_caller]
-fn assert_fails(dir: &TestDir, line: &str, expected: &str) {
+pub(super) fn assert_fails(dir: &TestDir, line: &str, expected: &str) {
     let before = all_files(&dir.path(""));
     let failed = dir.run(line);
     assert!(failed.code == 1 && failed.stderr.contains(expected), "{line}: {failed:?}");

@@ -1,8 +1,10 @@
 //! `backup DIR --keep N`, with kills, small disks and wrong clocks.
 
 use std::fs::{self, File};
+use std::os::unix::fs::{MetadataExt, symlink};
+use std::path::Path;
 
-use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually, skip};
 
 use super::{SIGNAL_DURING_COPY_SHIM, command_with_shim};
 use crate::lmdb_pages::DataFile;
@@ -92,8 +94,15 @@ fn newest_copies_are_kept_even_if_the_clock_is_wrong() {
         add_note(&dir, "store", nth as u64);
         assert_eq!(run_on_day(&dir, day, BACKUP).code, 0);
     }
-    let counts = entries(&dir).into_iter().map(|name| dir.export(&format!("copies/{name}")).len());
-    assert_eq!(Vec::from_iter(counts), [4, 3, 5]);
+    let counts = || {
+        let copies = entries(&dir).into_iter();
+        Vec::from_iter(copies.map(|name| dir.export(&format!("copies/{name}")).len()))
+    };
+    assert_eq!(counts(), [4, 2, 3, 5]);
+    for day in [4, 5] {
+        assert_eq!(run_on_day(&dir, day, BACKUP).code, 0);
+    }
+    assert_eq!(counts(), [5, 5, 5]);
 }
 
 #[test]
@@ -132,7 +141,7 @@ fn copies_leave_the_store_space_to_reach_its_limit() {
     // At this limit the file reaches 10 MiB, which includes its present size, and needs 4 MiB more.
     let limit = "--set store.events_bytes_max=8MiB";
     for (fitting, kept, warning) in
-        [(5, 3, None), (2, 2, Some("only 2 of 3 copies fit")), (0, 1, Some("even one copy"))]
+        [(5, 3, None), (2, 2, Some("only 2 of 3 copies fit")), (0, 3, Some("even one copy"))]
     {
         let dir = with_copies(2);
         let copy_bytes = dir.path("store/data.mdb").metadata().unwrap().len();
@@ -140,7 +149,71 @@ fn copies_leave_the_store_space_to_reach_its_limit() {
         assert_eq!((ran.code, entries(&dir).len()), (0, kept), "{ran:?}");
         assert_eq!(ran.stderr.contains("warning"), warning.is_some(), "{ran:?}");
         assert!(ran.stderr.contains(warning.unwrap_or_default()), "{ran:?}");
+        let problems = backup_problems(&dir.run("status --json --db store"));
+        assert_eq!(problems, Vec::from_iter(warning.map(|_| "backup_space_low")));
     }
+}
+
+/// Makes `copies` a link to a directory with another device number.
+fn on_another_device(dir: &TestDir) -> Option<tempfile::TempDir> {
+    let device = |path: &Path| Some(path.metadata().ok()?.dev());
+    let places = ["/dev/shm", env!("CARGO_TARGET_TMPDIR")].map(Path::new).into_iter();
+    let mut others = places.filter(|place| device(place) != device(&dir.path("")));
+    let Some(other) = others.find_map(|place| tempfile::tempdir_in(place).ok()) else {
+        skip("it needs a second file system, such as /dev/shm");
+        return None;
+    };
+    symlink(other.path(), dir.path("copies")).expect("a link");
+    Some(other)
+}
+
+#[test]
+fn another_device_with_the_same_free_space_is_the_stores_pool() {
+    let dir = with_copies(0);
+    let Some(_other) = on_another_device(&dir) else { return };
+    let copy_bytes = dir.path("store/data.mdb").metadata().unwrap().len();
+    for _ in 0..3 {
+        let ran =
+            back_up_on_disk(&dir, 2, 14 * MIB - copy_bytes, "--set store.events_bytes_max=8MiB");
+        assert_eq!(ran.code, 0, "{ran:?}");
+    }
+    assert_eq!(entries(&dir).len(), 2);
+}
+
+/// The disk has space for two copies, and reports freed space only at the third attempt.
+#[test]
+fn another_disk_is_pruned_to_fit_and_only_once_if_it_frees_space_late() {
+    let dir = with_copies(0);
+    let Some(_other) = on_another_device(&dir) else { return };
+    for _ in 0..2 {
+        dir.ok(BACKUP);
+    }
+    let before = entries(&dir);
+    let copy_bytes = dir.path("store/data.mdb").metadata().unwrap().len();
+    let late = r#"
+      static long reported = -1, calls;
+      if (strstr(path, "store")) left = 1L << 40;
+      else if (reported >= 0 && left > reported && ++calls < 3) left = reported;
+      else reported = left;
+      *disk ="#;
+    let source = format!("#include <string.h>\n{}", DISK_SHIM.replace("*disk =", late));
+    let source = source.replace("SPACE", &(2 * copy_bytes + 1).to_string());
+    let ran = CommandOutput::of(&mut command_with_shim(&dir, &source, BACKUP));
+    assert!(ran.code == 0 && ran.stderr.contains("only 2 of 3 copies fit"), "{ran:?}");
+    let after = entries(&dir);
+    assert!(after.len() == 2 && after[0] == before[1], "{after:?}");
+}
+
+#[test]
+fn network_disk_that_always_reports_no_space_keeps_its_copies() {
+    let dir = with_copies(0);
+    let Some(_other) = on_another_device(&dir) else { return };
+    let source = DISK_SHIM.replace(".f_bavail = left", r#".f_bavail = path[0] == 's' ? SPACE : 0"#);
+    let mut command = command_with_shim(&dir, &source.replace("SPACE", "1L << 40"), BACKUP);
+    for _ in 0..4 {
+        assert_eq!(CommandOutput::of(&mut command).code, 0);
+    }
+    assert_eq!(entries(&dir).len(), 3);
 }
 
 #[test]

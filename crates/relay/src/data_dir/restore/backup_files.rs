@@ -12,17 +12,18 @@ use std::path::Path;
 use anyhow::Context;
 use zeolite_store::{DATA_FILE, create_private_dir};
 
-use crate::data_dir::copy::{CONSUMERS_DIR, MIRRORS_DIR, OWN_FILES, is_skipped, write_private};
+use crate::data_dir::copy::write_private;
+use crate::data_dir::entries::Class;
 use crate::system::identity::{as_owner, at_named_path};
 
 /// Leaves out the operator's own files if `db` has a file of that name, which is the newer one.
 pub(super) fn copy(backup: &Path, db: &Path, staging: &Path) -> anyhow::Result<()> {
     at_named_path(backup, || {
         for name in list(backup).with_context(|| format!("cannot read {}", backup.display()))? {
-            let mut own = OWN_FILES.iter().chain(&[MIRRORS_DIR, CONSUMERS_DIR]);
+            let class = Class::of(&name);
             let is_in_db = as_owner(|| db.join(&name).symlink_metadata().is_ok());
-            let is_own = own.any(|own| name == *own);
-            if is_own || !(is_skipped(&name) || is_in_db) {
+            let is_own = class.moves_with_store();
+            if (class.is_plain_copy() || class == Class::Positions) && (is_own || !is_in_db) {
                 let from = backup.join(&name);
                 copy_entry(&from, &staging.join(&name), is_own)
                     .with_context(|| format!("cannot copy {}", from.display()))?;

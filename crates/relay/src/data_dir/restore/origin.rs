@@ -20,6 +20,9 @@ pub(super) struct Origin {
     pub(super) backup: BackupAge,
     /// The backup's `moderation.json`.
     pub(super) moderation: Value,
+    /// The URLs of the relay that was backed up.
+    #[serde(default)]
+    pub(super) urls: Vec<String>,
 }
 
 /// A backup's position in the history of its store.

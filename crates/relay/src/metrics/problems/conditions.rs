@@ -83,8 +83,11 @@ conditions! {
          delete the file that records it.";
     /// `backup --keep` has not run for 1.5 times its longest recent interval, and for at least 36 hours.
     BackupOverdue: Warning = "backup_overdue",
-        "Check the cron job or timer. If you no longer back up to that directory, delete the file \
+        "Check the timer or cron job. If you no longer back up to that directory, delete the file \
          that records it.";
+    /// The disk of `backup --keep` is too small for its copies, or for the store to reach its size limit.
+    BackupSpaceLow: Warning = "backup_space_low",
+        "Back up to another or a larger disk, or lower `--keep` or `store.events_bytes_max`.";
     /// The search index cannot be written or is far behind, so searches miss events.
     SearchStalled: Error = "search_stalled",
         "If the index cannot be written, free disk space and check the permissions of `search/` in \
