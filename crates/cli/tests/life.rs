@@ -3,7 +3,8 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 23] = [
+const REGRESSION_SEEDS: [u64; 24] = [
+    40,
     39_555_266,
     567_281_215,
     798_705_068,

@@ -22,7 +22,7 @@
 //! | actor | possible steps |
 //! |---|---|
 //! | clients | publish, replace, delete and vanish; send floods, expiring events and duplicates; hoard memory |
-//! | the operator | imports events, deletes by filter or IP address, bans, changes the members, reloads with different limits, upgrades, restarts, or loses the configuration; runs `backup --keep`, `compact --in-place` and `repair --in-place`; restores a backup over an intact, corrupt, missing or fresh store |
+//! | the operator | imports events, deletes by filter or IP address, bans, changes the members, reloads with different limits, upgrades, restarts, or loses the configuration; runs `backup --keep`, `compact --in-place` and `repair --in-place`; restores a backup over an intact, corrupt, missing or fresh store; in two final rounds, moves to a new machine through an off-site directory, cuts a transfer short, and names another relay's backup |
 //! | the environment | advances the clock by up to 200 days, adds old events to the upstream, kills relays and commands, fills the disk, corrupts an event, or crashes the plugin |
 //!
 //! Ordinary settings are given small values, so that even a small store compacts its index and hits
@@ -87,7 +87,7 @@ use self::machine::{Binaries, Machine};
 use self::relay::{Relay, Role};
 use self::scenario::Scenario;
 use self::setup::{Limits, Setup};
-use self::steps::Backup;
+use self::steps::{Backup, Step};
 use crate::TestRng;
 
 const HOUR: u64 = 3_600;
@@ -207,14 +207,15 @@ impl Simulation {
         self.log_step(format!("{:?}\n{:?}", self.setup, self.limits));
         let steps = self.random_step_weights();
         self.begin();
-        for round in 1..=self.rng.random_range(4..10) {
-            // The checks' RNG use depends on timing. Reseed each round to keep steps reproducible.
-            self.rng = TestRng::seed_from_u64(self.seed);
-            self.rng.set_stream(round);
-            self.log_step(format!("round {round}"));
-            self.run_steps(&steps);
-            self.settle();
-            self.check_readers();
+        let rounds = self.rng.random_range(4..10);
+        // A cluster node would get its bans and members from the other node.
+        let moves = self.rng.random() && !self.setup.has_second_node;
+        for round in 1..=rounds {
+            self.run_round(round, &steps, Self::run_first_step);
+        }
+        if moves {
+            let copies = self.run_round(rounds + 1, &steps, Self::operator_moves);
+            self.run_round(rounds + 2, &steps, |it| it.operator_restores_from_off_site(copies));
         }
         self.check_query_cost();
         for role in self.setup.roles().into_iter().rev() {
@@ -222,6 +223,23 @@ impl Simulation {
             self.run_ok(role, "check");
         }
         assert_eq!(self.run(Role::Main, "status").code, 3, "status of a stopped relay");
+    }
+
+    fn run_round<T>(
+        &mut self,
+        round: u64,
+        steps: &[(Step, u32)],
+        first_step: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        // The checks' RNG use depends on timing. Reseed each round to keep steps reproducible.
+        self.rng = TestRng::seed_from_u64(self.seed);
+        self.rng.set_stream(round);
+        self.log_step(format!("round {round}"));
+        let result = first_step(self);
+        self.run_steps(steps);
+        self.settle();
+        self.check_readers();
+        result
     }
 
     fn begin(&mut self) {

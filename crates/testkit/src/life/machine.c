@@ -257,3 +257,11 @@ int rename(const char *from, const char *to) {
   if (renames_left-- == 0) raise(SIGKILL);
   return REAL(rename)(from, to);
 }
+
+// A command that has its own count of free blocks gets back those of the files that it removes.
+int unlinkat(int parent, const char *name, int flags) {
+  int64_t freed = state == &before_start && is_bounded() ? used_blocks(parent, name) : 0;
+  int result = REAL(unlinkat)(parent, name, flags);
+  if (result == 0 && freed > 0) state->free_blocks += freed;
+  return result;
+}

@@ -4,6 +4,7 @@ mod backups;
 mod clients;
 mod faults;
 mod mishaps;
+mod moves;
 mod operator;
 mod restores;
 
@@ -17,7 +18,7 @@ use super::model::PublishOutcome;
 use super::relay::Role;
 use super::{DAY, HOUR, Simulation};
 
-type Step = fn(&mut Simulation);
+pub(super) type Step = fn(&mut Simulation);
 
 /// The possible steps and their weights. A step that doesn't apply to the setup does nothing.
 const STEPS: &[(Step, u32)] = &[
@@ -54,13 +55,16 @@ impl Simulation {
         steps
     }
 
-    pub(super) fn run_steps(&mut self, steps: &[(Step, u32)]) {
-        // These come first, while the model knows the store's exact contents.
+    /// These steps come first in a round, while the model knows the store's exact contents.
+    pub(super) fn run_first_step(&mut self) {
         match self.rng.random_range(0..8) {
             0..2 => self.operator_backs_up(),
             2..4 => self.operator_restores(),
             _ => {}
         }
+    }
+
+    pub(super) fn run_steps(&mut self, steps: &[(Step, u32)]) {
         if self.rng.random_ratio(1, 3) {
             self.begin_fault();
         }

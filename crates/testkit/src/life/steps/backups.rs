@@ -15,12 +15,13 @@ use crate::life::setup::Purpose;
 /// The directory that `backup --keep` writes to.
 pub(super) const BACKUPS: &str = "backups";
 
-const COPIES_KEPT: usize = 2;
+pub(super) const COPIES_KEPT: usize = 2;
 
 /// A copy of the main relay's store, and the relay's state when it was made.
 #[derive(Clone)]
 pub(in crate::life) struct Backup {
     pub(super) path: String,
+    pub(super) last_seq: u64,
     pub(super) model: Model,
     pub(super) is_guest_allowed: bool,
 }
@@ -30,6 +31,7 @@ impl Simulation {
     pub(super) fn operator_backs_up(&mut self) {
         let line = format!("backup {BACKUPS} --keep {COPIES_KEPT}");
         self.log_step(&line);
+        let longest_before = self.backups.iter().map(|backup| backup.last_seq).max();
         if self.rng.random() {
             let has_run = !self.entries_of("main/backup-status").is_empty();
             let code = self.run_with_mishap(&line);
@@ -48,7 +50,13 @@ impl Simulation {
         let output = self.run_ok(Role::Main, &line);
         assert!(self.record_copies(), "there is no new copy: {output:?}");
         let entries = self.entries_of(BACKUPS);
-        assert!(entries.len() == self.backups.len() && entries.len() <= COPIES_KEPT, "{entries:?}");
+        assert_eq!(entries.len(), self.backups.len(), "{entries:?}");
+        for (nth, backup) in self.backups.iter().enumerate() {
+            let newer = self.backups[nth + 1..].iter().filter(|it| it.last_seq >= backup.last_seq);
+            assert!(newer.count() < COPIES_KEPT, "{} is not pruned: {entries:?}", backup.path);
+        }
+        let longest = self.backups.iter().map(|backup| backup.last_seq).max();
+        assert!(longest >= longest_before, "the copy with the longest log is gone");
     }
 
     /// Updates `backups` from the directory. Returns whether it has a new copy.
@@ -66,7 +74,15 @@ impl Simulation {
         kept.retain(|number| model.stored.contains(number) && !copied.contains(number));
         assert!(kept.is_empty(), "{path} lacks {}", self.authors.events[kept[0]]);
         model.stored = copied;
-        self.backups.push(Backup { path, model, is_guest_allowed: self.is_guest_allowed });
+        let stats = self.run_ok(Role::Main, &format!("stats --db {path}")).stdout;
+        let last_seq = stats.lines().find_map(|line| line.strip_prefix("last_seq ")?.parse().ok());
+        let last_seq = last_seq.expect("stats prints it");
+        self.backups.push(Backup {
+            path,
+            last_seq,
+            model,
+            is_guest_allowed: self.is_guest_allowed,
+        });
         true
     }
 

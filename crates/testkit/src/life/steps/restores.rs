@@ -13,7 +13,7 @@ use crate::life::relay::Role;
 
 /// The state of the store that a command replaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OldStore {
+pub(super) enum OldStore {
     Intact,
     /// One event is unreadable.
     Corrupt,
@@ -49,17 +49,35 @@ impl Simulation {
         else {
             return self.operator_backs_up();
         };
-        let source = if nth == 0 { BACKUPS } else { &backup.path };
         // A node that loses its store gets the bans and members from the other node.
         let choices = [OldStore::Intact, OldStore::Corrupt, OldStore::Missing, OldStore::Fresh];
-        let mut old = self.pick(&choices[..if self.setup.has_second_node { 2 } else { 4 }]);
-        self.log_step(format_args!("restore {source} over a store that is {old:?}"));
+        let old = self.pick(&choices[..if self.setup.has_second_node { 2 } else { 4 }]);
+        let copies = self.backups.clone();
+        self.restore_over(old, &backup, (nth == 0).then_some((BACKUPS, &copies)));
+    }
+
+    /// Restores `backup`, through `dir` if given: a directory, and its copies from oldest to newest.
+    pub(super) fn restore_over(
+        &mut self,
+        mut old: OldStore,
+        backup: &Backup,
+        dir: Option<(&str, &[Backup])>,
+    ) {
         self.stop(Role::Main, Signal::TERM);
+        let mut source = backup.path.as_str();
+        if let Some((dir, copies @ [.., latest])) = dir {
+            if copies.iter().all(|copy| copy.last_seq <= latest.last_seq) {
+                source = dir;
+            } else {
+                self.check_restore_is_refused(dir, "name the one to restore");
+            }
+        }
+        self.log_step(format_args!("restore {source} over a store that is {old:?}"));
         if matches!(old, OldStore::Missing | OldStore::Fresh) {
             self.lose_store(old);
         }
         if !self.relay(Role::Main).model.known_backups.contains(&backup.path) {
-            self.add_bans_and_members_of(&backup);
+            self.add_bans_and_members_of(backup);
         }
         let mut expected =
             if old == OldStore::Missing { Vec::new() } else { self.export(Role::Main, "") };
@@ -83,6 +101,20 @@ impl Simulation {
         expected.extend(&backup.model.stored);
         self.check_store_has(&expected);
         self.start(Role::Main);
+    }
+
+    /// The relay must be stopped.
+    pub(super) fn check_restore_is_refused(&mut self, source: &str, why: &str) {
+        self.log_step(format_args!("restore {source} must fail with {why:?}"));
+        let contents = |it: &Self| {
+            let mut files = it.contents_of("main");
+            files.retain(|(path, _)| !path.contains("lock"));
+            files
+        };
+        let before = contents(self);
+        let output = self.run(Role::Main, &format!("restore {source}"));
+        assert!(output.code == 1 && output.stderr.contains(why), "{output:?}");
+        assert!(before == contents(self), "a refused restore changes the store");
     }
 
     fn lose_store(&mut self, old: OldStore) {
