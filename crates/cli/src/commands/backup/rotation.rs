@@ -112,22 +112,24 @@ impl Rotation<'_> {
     fn fit_copy(&mut self, label: &Label) -> anyhow::Result<(PathBuf, Copied)> {
         let disk = Disk::measure(&self.config.db, self.dir)?;
         // Some network file systems always report 0, so only a failed write proves that it is true.
-        if disk.free_bytes == 0 && !disk.has_store {
-            match self.add_copy(label) {
-                Err(error) if disk::is_disk_full_error(&error, self.dir) => {}
-                added => return added,
-            }
+        if disk.free_bytes > 0 || disk.has_store {
+            self.make_space(&disk)?;
         }
-        self.make_space(&disk)?;
-        self.add_copy(label)
+        let added = self.add_copy(label);
+        let is_full = added.as_ref().is_err_and(|error| disk::is_disk_full_error(error, self.dir));
+        if is_full && self.make_space(&Disk::measure(&self.config.db, self.dir)?)? {
+            return self.add_copy(label);
+        }
+        added
     }
 
     /// Prunes ahead of time if the new copy would not fit otherwise, or every later run would fail too.
-    fn make_space(&mut self, disk: &Disk) -> anyhow::Result<()> {
+    /// Returns whether it removed anything.
+    fn make_space(&mut self, disk: &Disk) -> anyhow::Result<bool> {
         let copies = self.own_copies()?;
         let (older, newest) = copies.split_at(copies.partition_point(|(newer, _)| *newer > 0));
         let count = copies_to_remove(&sizes_of(older), disk.free_bytes, disk.bytes_for_copy());
-        let Some(count @ 1..) = count else { return Ok(()) };
+        let Some(count @ 1..) = count else { return Ok(false) };
         let newest = newest.iter().filter(|(_, copy)| copy.is_whole()).map(|(_, copy)| &copy.path);
         for path in newest.chain([&self.config.db]) {
             at_named_path(path, || verify(path)).with_context(|| {
@@ -139,7 +141,7 @@ impl Rotation<'_> {
         self.is_short_of_copies = older[count - 1].0 + 1 < self.keep;
         self.remove(&older[..count])?;
         space::wait_for(self.dir, disk.bytes_for_copy(), WAIT_BEFORE_COPY);
-        Ok(())
+        Ok(true)
     }
 
     fn add_copy(&self, label: &Label) -> anyhow::Result<(PathBuf, Copied)> {

@@ -10,6 +10,9 @@ use zeolite_store::{DATA_FILE, free_on_disk};
 
 const MIB: u64 = 1 << 20;
 
+/// With space for fewer copies than this, an exact figure is worth flushing the whole file system.
+const TIGHT_BELOW_COPIES: u64 = 8;
+
 /// The disk that holds a backup directory.
 pub(super) struct Disk {
     pub(super) free_bytes: u64,
@@ -23,6 +26,11 @@ impl Disk {
     pub(super) fn measure(db: &Path, dir: &Path) -> anyhow::Result<Self> {
         let data_file = db.join(DATA_FILE);
         let file = data_file.metadata()?;
+        // Btrfs and ZFS report the latest writes and removals only after their next commit.
+        let tight_bytes = file.len().saturating_mul(TIGHT_BELOW_COPIES);
+        if free_on_disk(dir).is_some_and(|free| (free as u64) < tight_bytes) {
+            sync_file_system(dir);
+        }
         // Btrfs subvolumes and ZFS datasets have their own device numbers, but report their pool's free
         // space. A write between the two calls can make it differ, so there are several attempts.
         let is_same_pool = (0..5).any(|_| free_on_disk(dir) == free_on_disk(&data_file));
@@ -57,11 +65,18 @@ pub(super) fn wait_for(dir: &Path, bytes: u64, timeout: Duration) {
     let deadline = Instant::now() + timeout;
     let is_short = || free_on_disk(dir).is_some_and(|free| (free as u64) < bytes);
     while is_short() && Instant::now() < deadline {
-        #[cfg(target_os = "linux")]
-        let _only_speeds_it_up = std::fs::File::open(dir).map(rustix::fs::syncfs);
+        sync_file_system(dir);
         thread::sleep(Duration::from_millis(500));
     }
 }
+
+#[cfg(target_os = "linux")]
+fn sync_file_system(dir: &Path) {
+    let _best_effort = std::fs::File::open(dir).map(rustix::fs::syncfs);
+}
+
+#[cfg(not(target_os = "linux"))]
+fn sync_file_system(_dir: &Path) {}
 
 /// Twice the store's reserve for deletions. Eviction starts below 1.25 times the reserve.
 fn headroom(store_bytes: u64) -> u64 {
