@@ -128,8 +128,14 @@ fn find(named: &Path) -> anyhow::Result<PathBuf> {
         "{name} is not a backup: it has neither a {DATA_FILE} nor any copies. Name a directory that \
          `backup` wrote to"
     );
+    // A date in the future is wrong, so it cannot decide between logs of the same length.
+    let is_future = |copy: &Copy| copy.made_at > Some(label::now_ms());
+    let is_newer = |copy: &Copy, other: &Copy| {
+        let is_doubtful = is_future(copy) && !is_future(other) && copy.last_seq == other.last_seq;
+        copy.supersedes(other) && !is_doubtful
+    };
     let is_newest =
-        |copy: &&Copy| copies.iter().all(|other| other.path == copy.path || copy.supersedes(other));
+        |copy: &&Copy| copies.iter().all(|other| other.path == copy.path || is_newer(copy, other));
     if let Some(newest) = copies.iter().rfind(is_newest) {
         return Ok(newest.path.clone());
     }

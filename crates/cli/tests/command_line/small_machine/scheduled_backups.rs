@@ -106,6 +106,16 @@ fn newest_copies_are_kept_even_if_the_clock_is_wrong() {
 }
 
 #[test]
+fn copy_from_the_future_is_not_restored_unasked_and_is_pruned_in_time() {
+    let dir = with_copies(0);
+    assert_eq!(run_on_day(&dir, 900, BACKUP).code, 0);
+    for restore_code in [1, 1, 0] {
+        dir.ok(BACKUP);
+        assert_eq!(dir.run("restore copies --db new --dry-run").code, restore_code);
+    }
+}
+
+#[test]
 fn only_its_own_untouched_copies_are_pruned() {
     let dir = with_copies(3);
     let first = entries(&dir);
