@@ -3,10 +3,11 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 24] = [
+const REGRESSION_SEEDS: [u64; 27] = [
     40,
     39_555_266,
     567_281_215,
+    736_265_638,
     798_705_068,
     1_181_447_536,
     1_373_832_536,
@@ -25,9 +26,11 @@ const REGRESSION_SEEDS: [u64; 24] = [
     3_957_771_798,
     4_823_235_003,
     5_157_182_127,
+    5_928_533_965,
     6_293_872_952,
     7_543_449_090,
     8_489_266_152,
+    8_584_982_977,
 ];
 
 fn seeds() -> impl Iterator<Item = u64> {

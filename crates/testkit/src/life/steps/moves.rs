@@ -76,6 +76,8 @@ impl Simulation {
     fn transfer(&mut self, from: &str, to: &str, is_cut: bool) {
         let (from, to) = (self.machine.dir.path(from), self.machine.dir.path(to));
         let mut files = files_below(&from);
+        // The simulation's own reads have added this file to the copy.
+        files.retain(|file| !file.ends_with("lock.mdb"));
         files.sort();
         files.shuffle(&mut self.rng);
         let count = if is_cut { self.rng.random_range(1..files.len()) } else { files.len() };
