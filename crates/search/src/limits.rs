@@ -60,8 +60,9 @@ pub(crate) const RERANKED_NOTES: usize = 64;
 /// Maximum number of replies, reactions and zaps read per reranked note.
 pub(crate) const ENGAGEMENT_EVENTS_MAX: u64 = 32;
 
-/// Maximum number of unindexed events that a search reads from the tail of the log.
-pub(crate) const TAIL_EVENTS_MAX: u64 = 5_000;
+/// Maximum number of unindexed events that a search reads from the tail of the log: a deferred
+/// commit, and a burst on top of it.
+pub(crate) const TAIL_EVENTS_MAX: u64 = SMALL_COMMIT_EVENTS + 5_000;
 
 /// Maximum number of open posting lists (2 kB each) per phrase or condition, and of conditions
 /// checked in the index. The remaining terms and conditions are checked on the stored event.
@@ -97,9 +98,10 @@ pub(crate) const RECENT_ENTRY_BYTES: usize = 256;
 pub(crate) const COMMIT_PERIOD: Duration = Duration::from_secs(2);
 pub(crate) const COMMIT_BYTES_MAX: usize = 24 << 20;
 
-/// Commits with fewer events are deferred for up to `SMALL_COMMIT_PERIOD_MAX`. Meanwhile searches
-/// read those events from the log, as they routinely do on a relay with 50 events a second.
-pub(crate) const SMALL_COMMIT_EVENTS: u64 = 100;
+/// Commits with fewer events, and fewer bytes of searchable ones, are deferred for up to
+/// `SMALL_COMMIT_PERIOD_MAX`. Meanwhile every search reads and tokenises those events.
+pub(crate) const SMALL_COMMIT_EVENTS: u64 = 2_000;
+pub(crate) const SMALL_COMMIT_BYTES: usize = 1 << 20;
 pub(crate) const SMALL_COMMIT_PERIOD_MAX: Duration = Duration::from_secs(60);
 
 /// Indexing pauses while the write rate exceeds this, as in an initial sync. Despite its low

@@ -13,7 +13,7 @@ use zeolite_proto::{Seq, Timestamp};
 use zeolite_store::{RemovedBlock, create_private_dir};
 
 use super::checkpoint::{Checkpoint, UnindexedRange};
-use super::commit_backoff::CommitBackoff;
+use super::commit_backoff::{CommitBackoff, Tail};
 use super::directory::{IndexDirectory, disk_full};
 use super::disk_space::{SpaceLimitedMergePolicy, drop_segment, segment_to_drop};
 use super::expunge::Expunger;
@@ -41,25 +41,28 @@ impl Indexer {
     pub fn run(mut self, now: impl Fn() -> Timestamp) {
         let mut growth = BulkLoadDetector::default();
         let mut commit_backoff = CommitBackoff::default();
-        let mut is_unfinished = false;
+        let mut tail = Tail::default();
+        let (mut is_unfinished, mut has_waited) = (false, false);
         while !self.index.is_closed() {
             let start = Instant::now();
             let newest = self.index.store.last_seq();
-            let new_events = newest.0.saturating_sub(self.index.indexed_through().0);
-            let can_wait = !is_unfinished
+            // A commit reports the error, if the log is unreadable.
+            let can_wait = catch_panic(|| tail.update(&self.index)).is_ok()
+                && !is_unfinished
                 && !self.needs_repair()
-                && commit_backoff.should_defer(new_events, start);
+                && commit_backoff.should_defer(tail, start);
             if growth.is_bulk_load(newest, start) {
                 self.index.sleep_unless_closed(BulkLoadDetector::PERIOD_MIN);
                 continue;
             }
             if can_wait {
+                has_waited = true;
                 self.index.sleep_unless_closed(COMMIT_PERIOD);
                 continue;
             }
             let stepped = self.step(now());
             is_unfinished = !matches!(stepped, Ok(false));
-            commit_backoff.record_commit(new_events, start);
+            commit_backoff.record_commit(tail, !std::mem::take(&mut has_waited), start);
             let period = match stepped {
                 Ok(true) => continue,
                 Ok(false) => COMMIT_PERIOD,
