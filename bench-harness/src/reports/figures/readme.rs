@@ -15,7 +15,7 @@ pub(super) fn refresh(readme: &str, page: &str) -> String {
         page.split("\n\n").filter(|block| block_key(block).is_some()).collect();
     let blocks = readme.split("\n\n").map(|block| {
         match generated.iter().find(|other| block_key(other) == block_key(block)) {
-            Some(table) if block.starts_with('|') => drop_page_only_columns(table),
+            Some(table) if block.starts_with('|') => drop_page_only_parts(table),
             Some(caption) => caption.trim_end().to_owned(),
             None => block.to_owned(),
         }
@@ -23,16 +23,17 @@ pub(super) fn refresh(readme: &str, page: &str) -> String {
     blocks.collect::<Vec<_>>().join("\n\n")
 }
 
-/// Drops the columns that the results page shows but the README does not.
-fn drop_page_only_columns(table: &str) -> String {
+/// Drops the rows and columns that the results page shows but the README does not.
+fn drop_page_only_parts(table: &str) -> String {
     let is_shown = |heading: &str| match block_key(table) {
         Some(" each event goes to ") => {
             !heading.ends_with("mean") && !heading.ends_with("p99.9") && heading != "events/s"
         }
-        _ => !heading.ends_with("us/event"),
+        _ => !heading.ends_with("us/event") && heading != "missing",
     };
     let headings = table.split('|').map(str::trim);
-    let lines = table.lines().map(|line| {
+    // The README has the whole sync table, so its headline table need not repeat it.
+    let lines = table.lines().filter(|line| !line.starts_with("| Mirroring: ")).map(|line| {
         let cells = line.split('|').zip(headings.clone()).filter(|(_, heading)| is_shown(heading));
         cells.map(|(cell, _)| cell).collect::<Vec<_>>().join("|")
     });
