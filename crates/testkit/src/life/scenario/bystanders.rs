@@ -14,7 +14,7 @@ use crate::life::{DAY, HOUR};
 /// Enough traffic batches to fill the store and start eviction.
 const BATCHES_TO_OVERFILL: u64 = BATCHES_PER_LIMIT + 1;
 
-/// With these seeds, the private messages of a busy day look like a flood, which is a documented limit of
+/// With these seeds, a busy day with private messages looks like a flood, which is a documented limit of
 /// flood detection. Most of the day's events must still survive.
 const FLOOD_LOOKALIKE_SEEDS: [u64; 2] = [5_928_533_965, 8_584_982_977];
 
