@@ -24,8 +24,8 @@ use zeolite_session::{LoginTerms, SessionLimits};
 use zeolite_settings::secrets::{hide_password, hide_possible_secrets};
 use zeolite_settings::{Setting, Table, Value, parse_bytes, text};
 
-pub use extra::ExtraSettings;
 use extra::all_settings;
+pub use extra::{ExtraSettings, SignatureVerifier};
 pub(crate) use resolve::UPGRADE_VARIABLE;
 pub use resolve::{file_bytes, load, load_without_environment};
 pub use tables::*;

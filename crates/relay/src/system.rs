@@ -4,13 +4,13 @@ pub mod clock;
 pub mod crash;
 pub(crate) mod descriptors;
 pub mod escape;
-// Shared with the binaries, and not part of the stable API.
 #[doc(hidden)]
 pub mod identity;
 pub mod log;
 pub(crate) mod memory;
 pub mod permissions;
-pub(crate) mod signature;
+#[doc(hidden)]
+pub mod signature;
 pub(crate) mod stage;
 pub(crate) mod systemd;
 mod thread_pools;

@@ -44,7 +44,7 @@ fn run(args: &TemporaryArgs<'_>, mut resolved: Resolved) -> anyhow::Result<Exit>
     directory.remove_abandoned_siblings();
 
     resolved.config.db = directory.store();
-    seed::fill(&args.seeds, &resolved.config, watchdog.stop())?;
+    seed::fill(&args.seeds, &resolved.config, &resolved.extra, watchdog.stop())?;
     if watchdog.stop().is_cancelled() {
         return Ok(Exit::Interrupted);
     }

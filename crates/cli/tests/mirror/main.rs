@@ -32,6 +32,7 @@ mod reload;
 mod repeats;
 mod retention;
 mod shared_connections;
+mod signature_verifier;
 mod status;
 mod summary;
 mod support;

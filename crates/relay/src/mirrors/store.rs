@@ -9,7 +9,6 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bip340_batch::Verifier;
 use futures_util::future::Either;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
@@ -29,9 +28,10 @@ use crate::config::Config;
 use crate::data_dir::access;
 use crate::ingest::plugin::MirrorPlugin;
 use crate::ingest::{BatchOutcomes, EventGate, Upstream, Verification};
-use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, PLUGIN_CHUNKS_QUEUED_MAX, VERIFIER_KEYS_MAX};
+use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, PLUGIN_CHUNKS_QUEUED_MAX};
 use crate::server::{AppState, Core, InheritedState};
 use crate::system::clock;
+use crate::system::signature::EventVerifier;
 use crate::upkeep::members::await_current_members;
 
 /// A relay core as a mirror's local side. Downloaded events go through its ingest pipeline.
@@ -48,7 +48,7 @@ pub struct MirroredStore {
     /// A relay serves whatever it stores, so it rejects unsigned events even from trusted sources.
     is_in_relay: bool,
     /// Set only for a collector inside a relay, which verifies signatures on its own threads.
-    verifier: Option<Arc<Verifier>>,
+    verifier: Option<Arc<EventVerifier>>,
     /// The `down_plugin` setting. The next field is its process, unless the setting is "none".
     down_plugin: Option<String>,
     plugin: Option<Arc<MirrorPlugin>>,
@@ -89,7 +89,7 @@ impl MirroredStore {
         };
         Self {
             authenticated_kinds: authenticated_kinds.map(Arc::new),
-            verifier: yields.then(|| Arc::new(Verifier::new(VERIFIER_KEYS_MAX))),
+            verifier: yields.then(Arc::default),
             down_plugin: mirror.down_plugin.clone(),
             plugin: plugin.map(Arc::new),
             plugin_queue_permits: is_bounded

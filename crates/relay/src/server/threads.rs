@@ -47,7 +47,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use bip340_batch::Verifier;
 use crossbeam_channel::{Receiver, Sender, bounded, never, unbounded};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -67,7 +66,7 @@ use crate::ingest::{
 use crate::limits::{
     ADMITTER_INBOX_BATCHES, CATCH_UP_BUFFER_BYTES_MAX, COMMITTER_INBOX_BATCHES, DIRECT_WRITES_MAX,
     EPHEMERAL_DEDUP_IDS_MAX, FANOUT_INBOX_MESSAGES, FANOUT_STEPS_PER_EVENT_MAX, INGEST_BYTES_MAX,
-    PLUGIN_INBOX_BATCHES, STOP_SHARED_STATE_TIMEOUT, VERIFIER_KEYS_MAX,
+    PLUGIN_INBOX_BATCHES, STOP_SHARED_STATE_TIMEOUT,
 };
 use crate::live::driver::{self as fanout_driver, AdmitterOutput, FanoutStage};
 use crate::live::fanout::{Coalescer, Fanout, FanoutInput, FanoutLimits, Replay};
@@ -75,6 +74,7 @@ use crate::live::sender_threads::SendQueue;
 use crate::query::{self, Job};
 use crate::system::clock::DeletionClock;
 use crate::system::default_pool_size;
+use crate::system::signature::EventVerifier;
 use crate::system::stage::{Shortcut, Stage};
 use crate::upkeep::members::ContactLists;
 use crate::upkeep::non_member_events::NonMemberEvents;
@@ -123,7 +123,8 @@ pub(super) fn start(
         queue: Arc::clone(&queue),
         preloader: Arc::clone(&app.ingest.preloader),
         store: app.store.clone(),
-        verifier: Verifier::new(VERIFIER_KEYS_MAX),
+        verifier: EventVerifier::default(),
+        setting: extra.server_signature_verifier,
         deletions: Default::default(),
     });
 

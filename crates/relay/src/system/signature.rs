@@ -1,18 +1,48 @@
-//! Verifies the signatures that grant access: authentication (NIP-42), join and leave requests
-//! (NIP-43), and admin requests (NIP-98).
+//! Decides which code verifies a signature.
 //!
-//! These use k256 rather than our own batch verifier. They arrive one at a time, so batching gains
-//! nothing, and a wrong result would let someone in.
+//! Events to be stored or delivered use the configured [`SignatureVerifier`]. The signatures that
+//! grant access always use k256: authentication (NIP-42), join and leave requests (NIP-43), and admin
+//! requests (NIP-98). They arrive one at a time, so batching gains nothing, and a wrong result would let
+//! someone in.
 
+use bip340_batch::{SignedMessage, Verifier};
 use k256::schnorr::{Signature, VerifyingKey};
 use zeolite_proto::Event;
+
+use crate::config::SignatureVerifier;
+use crate::limits::VERIFIER_KEYS_MAX;
+
+/// Verifies events' signatures. Share one between threads.
+pub struct EventVerifier {
+    builtin: Verifier,
+}
+
+impl Default for EventVerifier {
+    fn default() -> Self {
+        Self { builtin: Verifier::new(VERIFIER_KEYS_MAX) }
+    }
+}
+
+impl EventVerifier {
+    /// Returns whether each signature is valid. Each call takes the setting, since a reload may change it.
+    pub fn verify(&self, setting: SignatureVerifier, signed: &[SignedMessage]) -> Vec<bool> {
+        match setting {
+            SignatureVerifier::Builtin => self.builtin.verify_batch(signed),
+            SignatureVerifier::K256 => signed.iter().map(verify_with_k256).collect(),
+        }
+    }
+}
 
 /// Whether the event's author has signed its id. The parser has already checked the id.
 pub(crate) fn has_valid_signature(event: &Event) -> bool {
     let event = event.view();
-    let Ok(key) = VerifyingKey::from_slice(&event.pubkey().0) else { return false };
-    let Ok(signature) = Signature::from_bytes(&event.sig().0) else { return false };
-    key.verify_raw(&event.id().0, &signature).is_ok()
+    verify_with_k256(&(event.pubkey().0, event.id().0, event.sig().0))
+}
+
+fn verify_with_k256((key, id, signature): &SignedMessage) -> bool {
+    let Ok(key) = VerifyingKey::from_slice(key) else { return false };
+    let Ok(signature) = Signature::from_bytes(signature) else { return false };
+    key.verify_raw(id, &signature).is_ok()
 }
 
 #[cfg(test)]

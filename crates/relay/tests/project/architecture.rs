@@ -55,7 +55,6 @@ const ALLOWED_DEPS: [(&str, &[&str]); 21] = [
         "cli",
         &[
             "zeolite-proto",
-            "bip340-batch",
             "zeolite-reconcile",
             "zeolite-store",
             "zeolite-policy",

@@ -1,7 +1,6 @@
 //! Parses, validates and verifies a chunk of events, with the same rules as for client events.
 
 use anyhow::Context;
-use bip340_batch::Verifier;
 use zeolite_policy::{Policy, Retention};
 use zeolite_proto::{Event, EventParser, Outcome, Timestamp, UnhashedEvent, Verified};
 use zeolite_session::Publisher;
@@ -12,10 +11,12 @@ use super::chunk::{Chunk, Item};
 use super::scan::{ScanItem, Scanner};
 use super::tally::{Location, Tally};
 use zeolite_relay::EventGate;
+use zeolite_relay::config::SignatureVerifier;
 use zeolite_relay::config::{Config, ExtraSettings};
 use zeolite_relay::data_dir::policy::PolicyState;
 use zeolite_relay::data_dir::retention_floor;
 use zeolite_relay::system::clock::now;
+use zeolite_relay::system::signature::EventVerifier;
 use zeolite_relay::upkeep::members::ContactLists;
 use zeolite_relay::upkeep::retention::intake::Intake;
 
@@ -162,7 +163,8 @@ pub(super) fn preload(events: &[(Location, Verified<Event>)], store: &Store) {
 /// `--no-verify`, `verifier` is `None` and every event passes.
 pub(super) fn verify(
     CheckedChunk { mut tally, events }: CheckedChunk<Event>,
-    verifier: Option<&Verifier>,
+    verifier: Option<&EventVerifier>,
+    setting: SignatureVerifier,
     store: &Store,
 ) -> CheckedChunk<Verified<Event>> {
     let Some(verifier) = verifier else {
@@ -170,8 +172,8 @@ pub(super) fn verify(
         return CheckedChunk { tally, events: events.into_iter().map(trusted).collect() };
     };
     let (locations, events): (Vec<_>, Vec<_>) = events.into_iter().unzip();
-    let verified =
-        store.verify_new(events, now(), Duplicates::Drop, |signed| verifier.verify_batch(signed));
+    let verified = store
+        .verify_new(events, now(), Duplicates::Drop, |signed| verifier.verify(setting, signed));
     let mut events = Vec::with_capacity(locations.len());
     for (location, verified) in locations.into_iter().zip(verified) {
         match verified {

@@ -4,7 +4,6 @@ use std::iter;
 use std::time::Instant;
 
 use anyhow::{Context, anyhow};
-use bip340_batch::Verifier;
 use indicatif::ProgressBar;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
@@ -17,9 +16,7 @@ use super::{Import, ImportResult, show_progress};
 use crate::commands::store::open_to_write;
 use crate::commands::{disk, terminal};
 use zeolite_relay::system::clock;
-
-/// Size of the verifier's cache of parsed public keys. Most authors appear many times.
-const VERIFIER_KEYS_MAX: usize = 65_536;
+use zeolite_relay::system::signature::EventVerifier;
 
 /// Without a terminal, a progress line is printed once per this many events.
 const EVENTS_PER_LOG_LINE: u64 = 1_000_000;
@@ -30,13 +27,14 @@ pub(super) fn run(import: &Import<'_>) -> anyhow::Result<ImportResult> {
     let Import { args, config, bar, .. } = import;
     let advice = "stop it, or publish through it with import --to ws://ADDRESS";
     let (store, mut writer) = open_to_write(config, advice)?;
-    let verifier = (!args.no_verify).then(|| Verifier::new(VERIFIER_KEYS_MAX));
+    let verifier = (!args.no_verify).then(EventVerifier::default);
+    let setting = import.extra.server_signature_verifier;
     let mut gate = Prechecks::new(import);
     if args.policy {
         gate.load_policy(store.clone())?;
     }
     let check = move |chunk| {
-        let checked = verify(parse(chunk, &gate), verifier.as_ref(), &store);
+        let checked = verify(parse(chunk, &gate), verifier.as_ref(), setting, &store);
         preload(&checked.events, &store);
         checked
     };

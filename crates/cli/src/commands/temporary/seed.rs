@@ -15,6 +15,7 @@ const PRIVATE_FILE_ADVICE: &str = "copy it to another name, and give that to --s
 pub(super) fn fill(
     files: &[PathBuf],
     config: &Config,
+    extra: &ExtraSettings,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
     if files.is_empty() {
@@ -36,8 +37,7 @@ pub(super) fn fill(
     // Retention is for the relay to apply, and is no reason not to start it.
     config.store.events_bytes_max = None;
     config.retention.clear();
-    let extra = ExtraSettings::default();
-    let exit = import::run_until(&args, &config, &extra, PRIVATE_FILE_ADVICE, |_| Ok(stop.clone()))
+    let exit = import::run_until(&args, &config, extra, PRIVATE_FILE_ADVICE, |_| Ok(stop.clone()))
         .context("the relay did not start; --seed needs a readable file of events")?;
     match exit {
         Exit::Done => {}

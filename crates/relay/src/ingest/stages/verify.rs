@@ -9,15 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use bip340_batch::Verifier;
 use zeolite_proto::{Event, EventRef, Outcome, SignedId, Verified};
 use zeolite_store::Store;
 
 use super::admit::driver::VerifierOutput;
 use super::preload::Preloader;
 use super::queue::{Queue, ReceivedEvent, Submission, VerifyBatch};
+use crate::config::SignatureVerifier;
 use crate::ingest::origin::Origin;
 use crate::system::clock;
+use crate::system::signature::EventVerifier;
 
 pub(crate) enum VerifyOutcome {
     Valid(Verified<Event>),
@@ -38,7 +39,8 @@ pub(crate) struct Verifiers {
     pub(crate) queue: Arc<Queue>,
     pub(crate) preloader: Arc<Preloader>,
     pub(crate) store: Store,
-    pub(crate) verifier: Verifier,
+    pub(crate) verifier: EventVerifier,
+    pub(crate) setting: SignatureVerifier,
     /// Incremented whenever events may have been removed, so that the admitter knows when to look a
     /// duplicate up again.
     pub(crate) deletions: AtomicU64,
@@ -94,7 +96,7 @@ impl Verifiers {
                 },
             };
         }
-        verify(unknown, &mut events, |signed| self.verifier.verify_batch(signed));
+        verify(unknown, &mut events, |signed| self.verifier.verify(self.setting, signed));
         CheckedBatch { number: batch.number, events }
     }
 
@@ -192,7 +194,8 @@ mod tests {
                 preloader: Arc::new(Preloader::new(Arc::clone(&queue), &store, memory_bytes)),
                 queue: Arc::clone(&queue),
                 store: store.clone(),
-                verifier: Verifier::new(16),
+                verifier: EventVerifier::default(),
+                setting: SignatureVerifier::Builtin,
                 deletions: AtomicU64::default(),
             };
             let is_known = |json: &Value, is_private: bool| {
