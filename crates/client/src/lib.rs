@@ -47,7 +47,6 @@ pub use login::Login;
 pub use pacer::Backoff;
 pub use proxy::Proxy;
 pub use publisher::{PublishError, Published, Publisher};
-// Shared with the mirror, and not part of the stable API.
 #[doc(hidden)]
 pub use reconnect::{ReconnectPolicy, RelayRole};
 pub use refusal::{Refusal, Refused, denies_login, denies_negentropy, is_too_old, prefix};

@@ -86,7 +86,6 @@ pub fn upload_warning(config: &Config, mirror: &Settings) -> Option<String> {
 }
 
 /// Returns a warning if the initial sync of the core's mirrors did not fit in its store.
-// Shared with the binaries, and not part of the stable API.
 #[doc(hidden)]
 pub fn size_limit_warning(core: &Core) -> Option<String> {
     core.app().initial_syncs.warning()

@@ -12,7 +12,6 @@ mod config_file;
 pub mod control;
 mod handover;
 mod ipc;
-// Shared with the binaries, and not part of the stable API.
 #[doc(hidden)]
 pub mod mirror_process;
 mod setup;

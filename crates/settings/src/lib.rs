@@ -8,7 +8,6 @@
 #![forbid(unsafe_code)]
 
 mod forms;
-// Shared with the relay, and not part of the stable API.
 #[doc(hidden)]
 pub mod named_path;
 pub mod read;

@@ -96,7 +96,6 @@ pub use self::scan::unfiltered::OldestFirst;
 pub use self::scan::{Scan, ScanOptions, ScanState};
 pub use self::snapshot::Snapshot;
 pub use self::system::{create_private_dir, free_on_disk, inherit_owner};
-// Shared with the binaries, and not part of the stable API.
 pub use self::tables::env::{DATA_FILE, format_of};
 pub use self::tables::foreign::foreign_tables;
 #[doc(hidden)]

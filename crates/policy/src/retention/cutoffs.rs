@@ -9,7 +9,6 @@ use super::{Retention, ranges_contain};
 use crate::limits::NEW_EVENT_AGE_S_MAX;
 use crate::user_data;
 
-// Shared with the mirror, and not part of the stable API.
 #[doc(hidden)]
 impl Retention {
     /// The oldest `created_at` that [`Self::refuses`] lets through. An `author` of `None` stands for

@@ -20,7 +20,6 @@ mod flood;
 mod flood_check;
 mod history_span;
 mod initial_syncs;
-// Shared with the binaries, and not part of the stable API.
 #[doc(hidden)]
 pub mod intake;
 mod journal;
@@ -30,7 +29,6 @@ mod problems;
 mod rank_scan;
 mod ranker;
 mod schedule;
-// Shared with the binaries, and not part of the stable API.
 #[doc(hidden)]
 pub mod size_limit;
 #[cfg(test)]
