@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 27] = [
+const REGRESSION_SEEDS: [u64; 29] = [
     40,
     39_555_266,
     567_281_215,
@@ -26,7 +26,9 @@ const REGRESSION_SEEDS: [u64; 27] = [
     3_957_771_798,
     4_823_235_003,
     5_157_182_127,
+    5_677_420_192,
     5_928_533_965,
+    6_162_355_679,
     6_293_872_952,
     7_543_449_090,
     8_489_266_152,
