@@ -71,7 +71,7 @@ fn sync_row(scenario: &str, case: &str, sink: &str, round: u32, seconds: f64) ->
 fn readme_has_the_generated_tables_and_captions() {
     for start in [
         "| workload |",
-        "**Machine and commit.**",
+        "**Publishing and queries.**",
         "**Delivery latency**",
         "| each event goes to |",
         "**Sync throughput**",
@@ -83,12 +83,10 @@ fn readme_has_the_generated_tables_and_captions() {
 
 #[test]
 fn section_from_another_run_is_named_with_its_own_commit() {
-    let (readme, page) = regenerate("sync-up", &[sync_row("sync-up", "strfry", "zeolite", 0, 2.0)]);
-    for text in [readme, page] {
-        let own = text.lines().find(|line| line.starts_with("- `sync-up`: ")).unwrap();
-        assert!(own.contains("at commit abc") && own.contains("zeolite-relay 9.9"), "{own}");
-        assert!(text.contains("The sections come from different runs"), "{text}");
-    }
+    let (_, page) = regenerate("sync-up", &[sync_row("sync-up", "strfry", "zeolite", 0, 2.0)]);
+    let own = page.lines().find(|line| line.starts_with("- `sync-up`: ")).unwrap();
+    assert!(own.contains("at commit abc") && own.contains("zeolite-relay 9.9"), "{own}");
+    assert!(page.contains("The sections come from different runs"), "{page}");
 }
 
 #[test]
@@ -113,11 +111,12 @@ fn sync_rows(download: Value) -> Vec<Value> {
 #[test]
 fn readme_sync_table_drops_extra_columns_and_states_round_counts() {
     let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
-    let readme = regenerate_readme("sync", &rows);
+    let (readme, page) = regenerate("sync", &rows);
+    let headline = "| higher | 200 | 10.0 | - | 20.0 | 1 |\n";
+    assert!(page.contains(headline) && !readme.contains(headline), "{page}");
     for expected in [
         "median of 3 rounds, except that strfry sinks ran once.",
-        "\n| strfry → zeolite | NIP-77 | 600 | 0 | 3.00 | 200 | 9.00 |\n",
-        "| higher | 200 | 10.0 | - | 20.0 | 1 |\n",
+        "\n| strfry → zeolite | NIP-77 | 600 | 3.00 | 200 | 9.00 |\n",
         "`just bench-sync 700 --source strfry --rounds 3 --engine zeolite,strfry`",
     ] {
         assert!(readme.contains(expected), "{expected}: {readme}");
@@ -130,10 +129,10 @@ fn second_mirroring_headline_compares_with_strfrys_faster_method() {
         [(30.0, "download", "20.0 | - | 10.0"), (90.0, "sync", "10.0 | - | 20.0")]
     {
         let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, seconds));
-        let readme = regenerate_readme("sync", &rows);
+        let (_, page) = regenerate("sync", &rows);
         let expected =
             format!("`{method}` | events/s, excluding search indexing | higher | 200 | {cells} |");
-        assert!(readme.contains(&expected), "{readme}");
+        assert!(page.contains(&expected), "{page}");
     }
 }
 

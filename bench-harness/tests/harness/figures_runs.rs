@@ -17,7 +17,7 @@ use crate::support::{BENCH, Rig, assert_success};
 fn raw_results_regenerate_the_page_its_charts_and_the_readme() {
     let rig = Rig::new();
     fs::create_dir_all(rig.path("docs/benchmarks")).unwrap();
-    let stale = README.replace("| 0 |", "| 1 |");
+    let stale = README.replace("| 3 |", "| 4 |");
     assert_ne!(stale, README);
     fs::write(rig.path("README.md"), stale).unwrap();
     let mut figures = Command::new(BENCH);
