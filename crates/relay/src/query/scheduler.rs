@@ -5,6 +5,7 @@ mod memory;
 use std::collections::{HashMap, VecDeque};
 use std::mem::discriminant;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use rustc_hash::FxBuildHasher;
@@ -15,6 +16,9 @@ use super::{Job, JobOwner, JobStatus};
 use crate::conn::send_buffer::UpcomingWork;
 use crate::conn::{Conn, ConnId};
 use crate::limits::{COUNTS_WAITING_MAX, NEG_MESSAGES_WAITING_MAX};
+
+/// How long workers wait for an overdue memory check, which no longer comes once the relay is stopping.
+const MEMORY_CHECK_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Under memory pressure, a deferred connection runs after this many turns of other connections, so
 /// that long scans cannot starve it.
@@ -145,6 +149,18 @@ impl QueryScheduler {
         memory.update(queue, queue.phase, queue.running_bytes + waiting_bytes);
     }
 
+    /// Runs `check`, which enforces the client memory limit, and resumes any workers that wait for it.
+    pub(crate) fn check_memory<T>(&self, check: impl FnOnce() -> T) -> T {
+        let covered_bytes = self.state.lock().memory.unenforced_bytes;
+        let result = check();
+        let memory = &mut self.state.lock().memory;
+        if memory.is_check_overdue() {
+            self.filled.notify_all();
+        }
+        memory.unenforced_bytes = memory.unenforced_bytes.saturating_sub(covered_bytes);
+        result
+    }
+
     /// Drops the queued jobs of closing connections early, since closing can take seconds.
     pub(crate) fn clear_closing(&self) {
         let conns: Vec<_> =
@@ -185,6 +201,13 @@ impl QueryScheduler {
     pub(crate) fn next(&self) -> Option<(Arc<Conn>, Job)> {
         let mut state = self.state.lock();
         while !state.is_closed {
+            if state.memory.is_check_overdue() {
+                state.memory.check_is_due.notify_one();
+                if self.filled.wait_for(&mut state, MEMORY_CHECK_WAIT_MAX).timed_out() {
+                    state.memory.unenforced_bytes = 0;
+                }
+                continue;
+            }
             if let Some((conn, job)) = state.start_next() {
                 if !state.deferred.is_empty() && !state.memory.is_scarce() {
                     self.filled.notify_one();

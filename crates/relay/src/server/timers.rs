@@ -81,11 +81,16 @@ pub(crate) fn watch_clients(
                 }
                 () = memory_check_is_due.notified() => {}
             }
-            let (bytes, closed) = app.registry.enforce_memory_limit(bytes_max);
+            let (bytes, closed) = app.scheduler.check_memory(|| {
+                let (bytes, closed) = app.registry.enforce_memory_limit(bytes_max);
+                if closed > 0 {
+                    app.scheduler.clear_closing();
+                }
+                (bytes, closed)
+            });
             app.metrics.client_memory_bytes.set(bytes as f64);
             app.metrics.clients_shed.increment(closed);
             if closed > 0 {
-                app.scheduler.clear_closing();
                 let what = "clients used too much memory; disconnected the heaviest ones";
                 tracing::warn!(bytes, closed, "{what}");
                 let cause = format!(

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | a connection's other scans | [`CONN_BYTES_MAX`] | its current job runs to completion first |
 //! | all runnable scans | an eighth of the client memory | new scans wait |
+//! | allocations since the last check of the limit | a quarter of the client memory | workers wait for that check |
 //!
 //! A burst of requests is thus queued instead of causing disconnects. Scans that are parked on a
 //! slow client delay no others, but still count toward that connection's memory, and may get it
@@ -30,12 +31,19 @@ const RUNNABLE_MEMORY_DIVISOR: usize = 8;
 /// exhaust it between two periodic checks.
 const MEMORY_CHECK_DIVISOR: usize = 16;
 
+/// The check runs on another thread, which a busy machine may delay. Workers get ahead of it by at
+/// most the limit divided by this.
+const OVERDUE_CHECK_DIVISOR: usize = 4;
+
 pub(super) struct ScanMemory {
     /// `server.client_memory_bytes_max`.
     bytes_max: usize,
     /// The scan memory of all connections that are not parked.
     runnable_bytes: usize,
+    /// Allocated since a check was last requested.
     unchecked_bytes: usize,
+    /// Allocated since the start of the last completed check.
+    pub(super) unenforced_bytes: usize,
     pub(super) check_is_due: Arc<Notify>,
 }
 
@@ -47,11 +55,21 @@ impl Default for ScanMemory {
 
 impl ScanMemory {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, runnable_bytes: 0, unchecked_bytes: 0, check_is_due: Arc::default() }
+        Self {
+            bytes_max,
+            runnable_bytes: 0,
+            unchecked_bytes: 0,
+            unenforced_bytes: 0,
+            check_is_due: Arc::default(),
+        }
     }
 
     pub(super) fn is_scarce(&self) -> bool {
         self.runnable_bytes > self.bytes_max / RUNNABLE_MEMORY_DIVISOR
+    }
+
+    pub(super) fn is_check_overdue(&self) -> bool {
+        self.unenforced_bytes > self.bytes_max / OVERDUE_CHECK_DIVISOR
     }
 
     /// Sets a queue's phase and scan memory, and updates the totals.
@@ -72,6 +90,7 @@ impl ScanMemory {
 
     pub(super) fn record_growth(&mut self, bytes: usize) {
         self.unchecked_bytes += bytes;
+        self.unenforced_bytes = self.unenforced_bytes.saturating_add(bytes);
         if self.unchecked_bytes > self.bytes_max / MEMORY_CHECK_DIVISOR {
             self.unchecked_bytes = 0;
             self.check_is_due.notify_one();
