@@ -181,7 +181,7 @@ fuzz TARGET SECONDS="0" *LIBFUZZER_ARGS:
 [private]
 fuzz-bip340 SECONDS="0":
     mkdir -p target/fuzz/corpus/batch
-    cd crates/bip340-batch && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none batch ../../target/fuzz/corpus/batch fuzz/corpus/batch -- -max_total_time={{SECONDS}}
+    cd crates/bip340-batch && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none --no-trace-compares batch ../../target/fuzz/corpus/batch fuzz/corpus/batch -- -max_total_time={{SECONDS}} -entropic_scale_per_exec_time=1
 
 # Fuzz the handling of NIP-77 messages, until interrupted or for SECONDS; needs cargo-fuzz
 [private]

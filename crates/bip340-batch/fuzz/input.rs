@@ -10,29 +10,84 @@
 //! ```
 //!
 //! Valid signatures cannot be guessed, so the fuzzer picks them from a pool.
+//!
+//! The same input also makes one new signature, whose validity is known without asking k256:
+//!
+//! ```text
+//! single = signer 1 | factors 1 | message
+//! ```
 
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use bip340_batch::{Backend, SignedMessage, Verifier};
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-use crate::adversary;
+use crate::adversary::{self, Signer};
 
 /// Large enough for equal points to share a bucket, and for two levels of bisection.
 const ITEMS_MAX: usize = 48;
 
-/// Panics if single verification or any backend disagrees with k256.
-pub(crate) fn check(data: &[u8]) {
-    let items = read_batch(data);
-    let expected: Vec<bool> = items.iter().map(adversary::expected).collect();
-    let verifier = Verifier::new(16);
-    let alone = items.iter().map(|(key, message, sig)| verifier.verify(key, message, sig));
-    assert_eq!(alone.collect::<Vec<_>>(), expected, "single verification");
-    for backend in Backend::ALL.into_iter().filter(|it| it.is_available()) {
-        let results = Verifier::with_backend(16, backend).verify_batch(&items);
-        assert_eq!(results, expected, "{backend:?}");
+/// Keeps the cache of checked items within about 30 MB.
+const CHECKED_ITEMS_MAX: usize = 100_000;
+
+/// Panics if single verification or `backend` gives a wrong result.
+pub(crate) fn check(data: &[u8], backend: Backend) {
+    if let Some(single) = read_single(data) {
+        let is_valid = Verifier::new(0).verify(&single.key, single.message, &single.signature);
+        assert_eq!(is_valid, single.is_valid, "a new signature");
     }
+    let items = read_batch(data);
+    let expected: Vec<bool> = items.iter().map(check_alone).collect();
+    let results = Verifier::with_backend(16, backend).verify_batch(&items);
+    assert_eq!(results, expected, "{backend:?}");
+}
+
+/// Compares single verification with k256, and returns the result. It is cached, because k256 is
+/// slow under instrumentation, and a mutated input keeps most of its items.
+fn check_alone(item: &SignedMessage) -> bool {
+    thread_local! {
+        static CHECKED: RefCell<HashMap<SignedMessage, bool>> = RefCell::default();
+    }
+    CHECKED.with_borrow_mut(|checked| {
+        if checked.len() == CHECKED_ITEMS_MAX {
+            checked.clear();
+        }
+        *checked.entry(*item).or_insert_with(|| {
+            let expected = adversary::expected(item);
+            let (key, message, signature) = item;
+            let is_valid = Verifier::new(0).verify(key, message, signature);
+            assert_eq!(is_valid, expected, "single verification");
+            expected
+        })
+    })
+}
+
+/// A signature of a message of any length.
+pub(crate) struct Single<'a> {
+    pub(crate) key: [u8; 32],
+    pub(crate) message: &'a [u8],
+    pub(crate) signature: [u8; 64],
+    pub(crate) is_valid: bool,
+}
+
+/// The arguments of [`Signer::sign`]: valid, an odd y, the identity, 2 R, the negated key, s = k,
+/// s = 0 and the negated s.
+pub(crate) const FACTORS: [(i8, i8); 8] =
+    [(1, 1), (-1, 1), (0, 1), (2, 1), (1, -1), (1, 0), (0, 0), (-1, -1)];
+
+/// Decodes a single signature from `data`. `None` if it is too short.
+pub(crate) fn read_single(data: &[u8]) -> Option<Single<'_>> {
+    static SIGNERS: OnceLock<Vec<Signer>> = OnceLock::new();
+    let signers =
+        SIGNERS.get_or_init(|| adversary::edge_case_signers(&mut ChaCha8Rng::seed_from_u64(0)));
+    let ([signer, factors], message) = data.split_first_chunk()?;
+    let signer = &signers[usize::from(*signer) % signers.len()];
+    let factors = FACTORS[usize::from(*factors) % FACTORS.len()];
+    let signature = signer.sign(message, factors.0, factors.1);
+    Some(Single { key: signer.key, message, signature, is_valid: factors == (1, 1) })
 }
 
 /// Decodes a batch from `data`, ignoring a truncated last item.

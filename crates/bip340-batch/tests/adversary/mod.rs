@@ -14,6 +14,11 @@ use sha2::{Digest, Sha256};
 
 /// Whether k256 accepts the signature.
 pub(crate) fn expected((key, message, sig): &SignedMessage) -> bool {
+    k256_accepts(key, message, sig)
+}
+
+/// Like [`expected`], for a message of any length.
+pub(crate) fn k256_accepts(key: &[u8; 32], message: &[u8], sig: &[u8; 64]) -> bool {
     let (Ok(key), Ok(sig)) =
         (schnorr::VerifyingKey::from_bytes(&(*key).into()), schnorr::Signature::from_bytes(sig))
     else {
@@ -59,21 +64,59 @@ pub(crate) fn sign(
     message: [u8; 32],
     parity: Parity,
 ) -> SignedMessage {
-    let (mut secret, key) = with_even_y(secret);
-    let (mut nonce, r) = with_even_y(nonce);
-    match parity {
-        Parity::Correct => {}
-        Parity::WrongNonce => nonce = -nonce,
-        Parity::WrongKey => secret = -secret,
+    let signer = Signer::new(secret, nonce);
+    let (nonce_factor, key_factor) = match parity {
+        Parity::Correct => (1, 1),
+        Parity::WrongNonce => (-1, 1),
+        Parity::WrongKey => (1, -1),
+    };
+    (signer.key, message, signer.sign(&message, nonce_factor, key_factor))
+}
+
+/// A secret key d and a nonce k with their points, so that signing needs no curve arithmetic.
+pub(crate) struct Signer {
+    pub(crate) key: [u8; 32],
+    secret: Scalar,
+    r: [u8; 32],
+    nonce: Scalar,
+}
+
+impl Signer {
+    pub(crate) fn new(secret: Scalar, nonce: Scalar) -> Self {
+        let ((secret, key), (nonce, r)) = (with_even_y(secret), with_even_y(nonce));
+        Self { key, secret, r, nonce }
     }
-    let tag = Sha256::digest(b"BIP0340/challenge");
-    let hash = Sha256::new().chain_update(tag).chain_update(tag);
-    let hash = hash.chain_update(r).chain_update(key).chain_update(message).finalize();
-    let s = nonce + <Scalar as Reduce<FieldBytes>>::reduce(&hash) * secret;
-    let mut signature = [0; 64];
-    signature[..32].copy_from_slice(&r);
-    signature[32..].copy_from_slice(&s.to_repr());
-    (key, message, signature)
+
+    /// Signs with s = `nonce_factor` k + `key_factor` e d, which is valid if both factors are 1.
+    ///
+    /// With a `key_factor` of 1, the verifier's sum s G - e P is R times `nonce_factor`: the
+    /// identity for 0, and the point with the right x but an odd y for -1.
+    pub(crate) fn sign(&self, message: &[u8], nonce_factor: i8, key_factor: i8) -> [u8; 64] {
+        let times = |factor: i8, value: Scalar| {
+            let product = Scalar::from(u32::from(factor.unsigned_abs())) * value;
+            if factor < 0 { -product } else { product }
+        };
+        let tag = Sha256::digest(b"BIP0340/challenge");
+        let hash = Sha256::new().chain_update(tag).chain_update(tag).chain_update(self.r);
+        let hash = hash.chain_update(self.key).chain_update(message).finalize();
+        let challenge = <Scalar as Reduce<FieldBytes>>::reduce(&hash);
+        let s = times(nonce_factor, self.nonce) + times(key_factor, challenge * self.secret);
+        let mut signature = [0; 64];
+        signature[..32].copy_from_slice(&self.r);
+        signature[32..].copy_from_slice(&s.to_repr());
+        signature
+    }
+}
+
+/// Generates signers whose keys and nonces are random, or make the table entries of single
+/// verification coincide: multiples of G at the edges of its windows, and their images.
+pub(crate) fn edge_case_signers(rng: &mut impl Rng) -> Vec<Signer> {
+    let half = Scalar::TWO_INV; // G / 2 has an x coordinate of only 166 bits.
+    let mut scalars =
+        vec![scalar(rng), half, lambda(), lambda() * lambda(), lambda() + Scalar::ONE];
+    scalars.extend([1_u128, 2, 3, 15, 17, 511, 513, u128::MAX].map(Scalar::from));
+    let nonces = [scalars[0], half, lambda(), Scalar::ONE];
+    scalars.iter().flat_map(|secret| nonces.map(|nonce| Signer::new(*secret, nonce))).collect()
 }
 
 /// Negates k if k G has an odd y. Returns that scalar and the point's x coordinate.
