@@ -375,7 +375,7 @@ pub(crate) const SUB_CHANGES_PER_TICK_MAX: usize = 1_024;
 pub(crate) const SHARED_EVENT_BYTES_MIN: usize = 16 << 10;
 
 /// Deliveries of one message that the fan-out itself writes to sockets, if there are several cores.
-/// The senders write the rest. It also limits the `OK`s of one commit that the committer writes.
+/// The senders write the rest.
 pub(crate) const DIRECT_WRITES_MAX: usize = 4;
 
 /// The number of connections per group that the fan-out hands to a sender thread.

@@ -7,10 +7,8 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Sender, TryRecvError};
 use zeolite_store::{CommitError, Committer, GroupCommit, PendingBatch};
 
-use crate::conn::send_buffer::Flush;
 use crate::ingest::origin::Response;
 use crate::ingest::throttle::store_growth::GrowthNotifier;
-use crate::limits::DIRECT_WRITES_MAX;
 use crate::metrics::Metrics;
 
 /// A message to the committer thread. If its inbox is full the admitter waits.
@@ -57,10 +55,7 @@ pub(crate) fn commit(
         for response in &mut responses {
             group.finalize(&mut response.outcome);
         }
-        // Writing costs less than waking a connection's task, but must not delay the next commit.
-        let is_direct = responses.len() <= DIRECT_WRITES_MAX && inbox.is_empty();
-        let flush = if is_direct { Flush::Immediate } else { Flush::ByWriter };
-        send_responses(responses, flush, metrics);
+        send_responses(responses, metrics);
     }
 }
 
@@ -97,7 +92,7 @@ fn commit_all(
     Ok(())
 }
 
-fn send_responses(mut responses: Vec<Response>, flush: Flush, metrics: &Metrics) {
+fn send_responses(mut responses: Vec<Response>, metrics: &Metrics) {
     for mut response in responses.extract_if(.., |response| response.origin.held_response.is_some())
     {
         if let Some(held_response) = response.origin.held_response.take() {
@@ -108,5 +103,5 @@ fn send_responses(mut responses: Vec<Response>, flush: Flush, metrics: &Metrics)
     for response in &responses {
         metrics.record_outcome(response.origin.receipt, &response.outcome, now);
     }
-    metrics.sent_bytes.increment(Response::send_all(&responses, flush) as u64);
+    Response::send_all(&responses);
 }
