@@ -39,6 +39,8 @@ pub fn run<'a>(
     let is_in_memory = scenario.corpus.as_ref().is_some_and(CorpusChoice::is_in_memory);
     let lock = is_in_memory.then(|| bench.lock_store(&instance)).transpose()?;
     bench.say(format!("{}: {}", scenario.name, installed.name()));
+    // Otherwise the corpus or a copied store would count toward the relay's disk writes.
+    rustix::fs::sync();
     let mut relay = instance.start()?;
     let args = format!("run --url {} --pid {} {}", instance.url(), relay.id(), run.load);
     let mut args: Vec<String> = args.split_whitespace().map(str::to_owned).collect();

@@ -95,7 +95,7 @@ pub struct Check {
     pub passed: bool,
 }
 
-/// A process's CPU time and disk writes during the measured phase, and its memory use at the end.
+/// A process's CPU time during the measured phase, and its memory use at the end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cost {
@@ -106,5 +106,6 @@ pub struct Cost {
     pub rss_bytes: u64,
     /// Resident memory that is not file-backed. Unlike `rss_bytes`, it excludes a mapped store.
     pub anonymous_bytes: u64,
+    /// What the machine's disks wrote during the measured phase, on behalf of any process.
     pub written_bytes: u64,
 }

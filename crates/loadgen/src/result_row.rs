@@ -1,9 +1,11 @@
 //! A builder for result rows, and the histogram used to record latencies.
 
 use std::fmt::Display;
+use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use hdrhistogram::Histogram;
+use procfs::DiskStat;
 use procfs::process::Process;
 use serde_json::Value;
 
@@ -237,6 +239,7 @@ fn ns_to_us(nanoseconds: u64) -> f64 {
 pub(crate) fn process_cost(pid: u32) -> Option<Cost> {
     let process = Process::new(pid.try_into().ok()?).ok()?;
     let (stat, status) = (process.stat().ok()?, process.status().ok()?);
+    let devices = procfs::diskstats().unwrap_or_default();
     let seconds = |ticks: u64| ticks as f64 / procfs::ticks_per_second() as f64;
     let bytes = |kilobytes: Option<u64>| 1024 * kilobytes.unwrap_or(0);
     Some(Cost {
@@ -245,8 +248,18 @@ pub(crate) fn process_cost(pid: u32) -> Option<Cost> {
         cpu_us_per_event: 0.0,
         rss_bytes: bytes(status.vmrss),
         anonymous_bytes: bytes(status.rssanon),
-        written_bytes: process.io().map_or(0, |io| io.write_bytes),
+        written_bytes: written_to_disks(&devices, Path::new("/sys/block")),
     })
+}
+
+/// Sums the bytes written to the machine's disks. A process's own `write_bytes` can be many times
+/// larger, since it counts the whole folio for each modified page.
+///
+/// Partitions and stacked devices, such as LVM's, repeat a disk's writes. They have no `device`.
+fn written_to_disks(devices: &[DiskStat], sys_block: &Path) -> u64 {
+    const SECTOR_BYTES: u64 = 512;
+    let disks = devices.iter().filter(|it| sys_block.join(&it.name).join("device").exists());
+    disks.map(|disk| disk.sectors_written * SECTOR_BYTES).sum()
 }
 
 /// Computes the resource usage between two readings, including the CPU time per event.
@@ -258,5 +271,25 @@ fn cost_between(before: Cost, after: Cost, events: u64) -> Cost {
         cpu_us_per_event: 1e6 * (user_s + system_s) / events.max(1) as f64,
         written_bytes: after.written_bytes.saturating_sub(before.written_bytes),
         ..after
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disk_writes_are_counted_once_beneath_partitions_and_stacked_devices() {
+        let sys_block = tempfile::tempdir().unwrap();
+        for path in ["vda/device", "nvme0n1/device", "dm-0", "loop0"] {
+            std::fs::create_dir_all(sys_block.path().join(path)).unwrap();
+        }
+        let devices = [("vda", 8), ("vda1", 8), ("dm-0", 8), ("loop0", 4), ("nvme0n1", 2)].map(
+            |(name, sectors)| {
+                DiskStat::from_line(&format!("254 0 {name} 1 1 99 1 1 1 {sectors} 1 0 1 1"))
+                    .unwrap()
+            },
+        );
+        assert_eq!(written_to_disks(&devices, sys_block.path()), 10 * 512);
     }
 }
