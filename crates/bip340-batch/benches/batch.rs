@@ -30,8 +30,8 @@ fn main() {
     let backends: Vec<_> =
         Backend::ALL.into_iter().filter(|backend| backend.is_available()).collect();
     println!(
-        "Time for one signature in us, each by another key; fastest of {rounds} rounds. The last \
-         back end is the one that this processor uses, and the ratio is to it.\n"
+        "Time per signature in us, with a different key for each; fastest of {rounds} rounds. The \
+         ratio compares libsecp256k1 with the last backend, which this CPU uses.\n"
     );
     let heads: String =
         backends.iter().map(|backend| format!(" {} |", backend_name(*backend))).collect();

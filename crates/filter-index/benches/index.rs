@@ -25,11 +25,11 @@ fn main() -> io::Result<()> {
     let events: Vec<_> = lines.map(|line| parser.parse(line).expect("a valid event")).collect();
     let authors = Vec::from_iter(events.iter().map(Event::pubkey).collect::<BTreeSet<_>>());
     println!(
-        "Time to find the filters that one event of the sample matches; fastest of {ROUNDS} \
-         rounds. The filters name authors, mentions and topics.\n"
+        "Time to find the filters that match a sample event; fastest of {ROUNDS} rounds. The \
+         filters select authors, mentions and hashtags.\n"
     );
     println!(
-        "| filters | matches | index, us | loop over all, us | saved, us | insert a filter, us \
+        "| filters | matches | index, us | linear scan, us | saved, us | insert a filter, us \
          | remove it, us |"
     );
     println!("|---:|---:|---:|---:|---:|---:|---:|");

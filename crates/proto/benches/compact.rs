@@ -48,7 +48,7 @@ fn main() -> io::Result<()> {
         assert_eq!(parse_compact(&mut parser, line), parse_general(&mut parser, line));
     }
     println!(
-        "Time for one event of {source}, with the check of its id; fastest of {rounds} rounds.\n"
+        "Time to parse an event from {source} and check its id; fastest of {rounds} rounds.\n"
     );
     println!("| events | mean bytes | zeolite, us | serde_json, us | saved, us |");
     println!("|---|---:|---:|---:|---:|");
@@ -119,7 +119,7 @@ fn compare_requests(corpus: &str, parser: &mut EventParser) {
     }
     let [ours, theirs] = fastest;
     println!(
-        "\nA `REQ` with {} authors takes {ours:.1} us, and {theirs:.1} us by serde_json.",
+        "\nA `REQ` with {} authors takes {ours:.1} us, and {theirs:.1} us with serde_json.",
         keys.len()
     );
 }

@@ -31,13 +31,13 @@ fn main() {
     let is_short = std::env::args().any(|arg| arg == "--short");
     let cases = if is_short { &CASES[..3] } else { &CASES };
     println!(
-        "Time of the initiator and of the responder for sets of {ITEMS} items in memory, in frames of {} kB; \
+        "Each side's time to reconcile {ITEMS} items in memory, with {} kB frames; \
          fastest of {ROUNDS} rounds.\n",
         FRAME_BYTES_MAX / 1000
     );
     println!(
         "| sets | differences | zeolite, ms: initiator | responder | negentropy, ms: initiator | \
-         responder | saved for each difference, us |"
+         responder | saved per difference, us |"
     );
     println!("|---|---:|---:|---:|---:|---:|---:|");
     let mut rng = ChaCha8Rng::seed_from_u64(1);

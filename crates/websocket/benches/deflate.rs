@@ -34,10 +34,10 @@ fn main() -> io::Result<()> {
         encoders.push((format!("zlib-rs, level {level}"), zlib_compressor(level, &messages)));
     }
     println!(
-        "Time for one event of {source} ({} bytes on average); fastest of {rounds} rounds.\n",
+        "Time per event from {source} ({} bytes on average); fastest of {rounds} rounds.\n",
         events.len() / messages.len()
     );
-    println!("| events | encoder | bytes left | time, us | zeolite saves, us |");
+    println!("| events | encoder | compressed size | time, us | zeolite saves, us |");
     println!("|---|---|---:|---:|---:|");
     for (case, batch_len) in BATCHES {
         let batches: Vec<_> = messages.chunks(batch_len).collect();

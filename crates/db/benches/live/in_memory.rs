@@ -54,6 +54,9 @@ fn note(author: PubKey, time: u64) -> Event {
 /// Each author is in 3 feeds, which hold 10 notes. The events come from `active` authors.
 pub(crate) fn changes() {
     let mut rng = TestRng::seed_from_u64(1);
+    println!("Time to apply an event that matches three feeds, or to test every feed's filter.\n");
+    println!("| feeds | active authors | new event, us | removed event, us | linear scan, us |");
+    println!("|---:|---:|---:|---:|---:|");
     for (count, active) in [(10, 3), (100_000, 3), (100_000, 33_333)] {
         let authors: Vec<_> = (0..=count / 3).map(|_| PubKey(rng.random())).collect();
         let filter = |at: usize| Filter::new().kinds([1]).authors([authors[at / 3]]).limit(50);
@@ -83,10 +86,8 @@ pub(crate) fn changes() {
             time(|| assert_eq!(filters.iter().filter(|filter| filter.matches(event)).count(), 3))
         }));
         let (added, removed) = (median(added), median(removed));
-        println!(
-            "{count} feeds, events by {active} authors: new {added:.2?}, removed {removed:.2?}, \
-             walk over all filters {walk:.2?}"
-        );
+        let [added, removed, walk] = [added, removed, walk].map(|time| time.as_secs_f64() * 1e6);
+        println!("| {count} | {active} | {added:.2} | {removed:.2} | {walk:.2} |");
     }
 }
 
@@ -96,6 +97,8 @@ pub(crate) fn registration() {
         let authors = (0..1000).map(|_| PubKey(rng.random()));
         Arc::from([Filter::new().kinds([1, 6]).authors(authors).limit(50)])
     };
+    println!("\nThe cost of a feed with 1,000 authors.\n");
+    println!("| open feeds | bytes per feed | open and close another, us |\n|---:|---:|---:|");
     for count in [1, 100, 1000] {
         let mut feeds = Feeds::default();
         let before = HELD_BYTES.get();
@@ -107,8 +110,6 @@ pub(crate) fn registration() {
                 feeds.close(key);
             })
         }));
-        println!(
-            "{count} feeds of 1,000 authors: {bytes} bytes each; one more added and dropped in {spent:.2?}"
-        );
+        println!("| {count} | {bytes} | {:.1} |", spent.as_secs_f64() * 1e6);
     }
 }

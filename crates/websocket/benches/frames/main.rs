@@ -36,14 +36,14 @@ fn main() -> io::Result<()> {
         corpus.lines().map(|event| format!(r#"["EVENT","sub",{event}]"#)).collect();
     let mean_bytes = corpus.len() / published.len();
     println!(
-        "Events of the sample ({mean_bytes} bytes on average), in memory, without system calls; \
-         fastest of {rounds} rounds. Decoding includes the check of UTF-8.\n"
+        "Sample events ({mean_bytes} bytes on average), in memory, without system calls; \
+         fastest of {rounds} rounds. Decoding includes UTF-8 validation.\n"
     );
     println!("| measure | zeolite | fastwebsockets | saved |\n|---|---:|---:|---:|");
     compare_decoding("arriving one by one", &published, 1, rounds);
     compare_decoding("arriving together", &published, published.len(), rounds);
-    compare_encoding("one in a write", &served, 1, rounds);
-    compare_encoding(&format!("{RESPONSE_EVENTS} in a write"), &served, RESPONSE_EVENTS, rounds);
+    compare_encoding("one per write", &served, 1, rounds);
+    compare_encoding(&format!("{RESPONSE_EVENTS} per write"), &served, RESPONSE_EVENTS, rounds);
     compare_idle_memory("a `REQ`", r#"["REQ","sub",{"kinds":[1],"limit":20}]"#);
     let largest = published.iter().max_by_key(|message| message.len()).expect("there are events");
     compare_idle_memory(&format!("an event of {} kB", largest.len() / 1000), largest);
@@ -71,7 +71,7 @@ fn compare_decoding(case: &str, messages: &[String], batch_len: usize, rounds: u
     );
     print_row(&format!("decode an event, {case}, us"), us.map(|us| us / count as f64), 2);
     let reads = [our_socket.reads, their_socket.reads].map(|reads| reads as f64 / count as f64);
-    print_row("the same, reads for each event", reads, 2);
+    print_row(&format!("reads per event, {case}"), reads, 2);
 }
 
 fn compare_encoding(case: &str, messages: &[String], batch_len: usize, rounds: usize) {
