@@ -214,13 +214,14 @@ impl JobRunner {
         Ok(Some(row("export", &[("events_per_s", events as f64 / seconds)])))
     }
 
+    /// Times the whole command. Its rate would favour the relay with the larger store.
     fn compact(&self, store: &Instance<'_>) -> anyhow::Result<Option<Report>> {
         let dir = tempfile::tempdir_in(self.scratch.path())?;
         let start = Instant::now();
         let Some(mut compact) = store.compact(dir.path())? else { return Ok(None) };
-        compact.succeeds_within(JOB_TIME_MAX)?;
+        let (seconds, _) = compact.finish(start, self.timeout, || {})?;
         let megabytes = disk_bytes(dir.path())? as f64 / 1e6;
-        Ok(Some(row("compact", &[("mb_per_s", megabytes / start.elapsed().as_secs_f64())])))
+        Ok(Some(row("compact", &[("seconds", seconds), ("mb_per_s", megabytes / seconds)])))
     }
 
     /// Times zeolite's `check` command, which must run to completion to give a throughput.
@@ -232,7 +233,7 @@ impl JobRunner {
         let mut check = store.command("check", Stdio::null())?;
         let (seconds, _) = check.finish(start, self.timeout, || {})?;
         let megabytes = store.largest_file()?.metadata()?.len() as f64 / 1e6;
-        Ok(Some(row("check", &[("mb_per_s", megabytes / seconds)])))
+        Ok(Some(row("check", &[("seconds", seconds), ("mb_per_s", megabytes / seconds)])))
     }
 
     fn apps(&self, store: &Instance<'_>) -> anyhow::Result<Vec<Report>> {

@@ -45,6 +45,9 @@ fn disk_scenarios_measure_the_disk_and_every_job() {
     for case in ["probe", "compact", "check"] {
         assert!(value(&rows, case, "figures.mb_per_s") > Some(0.0), "{case}");
     }
+    for case in ["compact", "check"] {
+        assert!(value(&rows, case, "figures.seconds") > Some(0.0), "{case}");
+    }
     assert!(value(&rows, "probe", "figures.read_ms") > Some(0.0));
     assert!(value(&rows, "duplicates", "latencies.ok.p99_us") > Some(0.0));
     assert!(value(&rows, "feed", "latencies.eose.mean_us") > Some(0.0));

@@ -154,6 +154,65 @@ fn several_rounds_add_their_range_to_the_page_but_not_the_readme() {
     assert!(page.contains(range) && !readme.contains("2.00–9.00"), "{page}");
 }
 
+/// Rows for a store larger than RAM: the disk's speed, and each case with its report.
+fn disk_rows(scenario: &str, relay: &str, round: u32, cases: &[(&str, Value)]) -> Vec<Value> {
+    let disk = json!({"store_mb": 900, "memory_mb": 180, "read_ms": 0.5, "mb_per_s": 250});
+    let probe = [("probe", json!({"figures": disk}))];
+    let rows = probe.iter().chain(cases).map(|(case, report)| {
+        let mut row = sync_row(scenario, case, relay, round, 1.0);
+        row["report"] = report.clone();
+        row["report"]["scenario"] = scenario.into();
+        row["report"]["case"] = (*case).into();
+        row
+    });
+    rows.collect()
+}
+
+#[test]
+fn compact_is_compared_in_seconds() {
+    let rows = [("zeolite", 2.0, 300), ("strfry", 4.0, 600)].map(|(relay, seconds, rate)| {
+        let report = json!({"figures": {"seconds": seconds, "mb_per_s": rate}});
+        disk_rows("disk", relay, 0, &[("compact", report)])
+    });
+    let (_, page) = regenerate("disk", &rows.concat());
+    assert!(page.contains("| `compact` | seconds | 2.00 | 4.00 |\n"), "{page}");
+    assert!(!page.contains("| `compact` | MB/s"), "{page}");
+}
+
+#[test]
+fn geometric_mean_is_the_median_of_the_rounds_means() {
+    let mut rows = Vec::new();
+    // Each case's median is 4 ms, but no round's mean is.
+    for (round, [feed, ids]) in (0..).zip([[1, 4], [4, 1], [9, 9]]) {
+        let eose = |ms: u32| json!({"latencies": {"eose": {"mean_us": ms * 1000}}});
+        let ours = [("feed", eose(feed)), ("ids", eose(ids))];
+        rows.extend(disk_rows("disk-apps", "zeolite", round, &ours));
+        let theirs = [("feed", eose(18)), ("ids", eose(18))];
+        rows.extend(disk_rows("disk-apps", "strfry", round, &theirs));
+    }
+    let (_, page) = regenerate("disk-apps", &rows);
+    assert!(page.contains("| geometric mean | 2.00 | 18.0 | 9.00 |\n"), "{page}");
+}
+
+#[test]
+fn every_value_on_the_page_lies_within_its_range() {
+    let number = |cell: &str| cell.trim().replace(',', "").parse::<f64>().ok();
+    let blocks: Vec<&str> = blocks(PAGE).collect();
+    let mut checked = 0;
+    for window in blocks.windows(3).filter(|window| window[1].starts_with("<details>")) {
+        let [values, ranges] = [window[0], window[2]].map(|table| table.lines());
+        if values.clone().count() != ranges.clone().count() {
+            continue;
+        }
+        for (value, range) in values.zip(ranges).flat_map(|(a, b)| a.split('|').zip(b.split('|'))) {
+            let Some((low, high)) = range.split_once('–') else { continue };
+            assert!((number(low)..=number(high)).contains(&number(value)), "{value} in {range}");
+            checked += 1;
+        }
+    }
+    assert!(checked > 100, "{checked}");
+}
+
 #[test]
 fn upload_section_names_its_direction() {
     let (_, page) = regenerate("sync-up", &[sync_row("sync-up", "strfry", "zeolite", 0, 2.0)]);

@@ -1,7 +1,7 @@
 //! Result tables for stores larger than RAM.
 
 use super::plan::{DISK_APPS_SCENARIO, DISK_SCENARIO};
-use super::tables::{Metric, RATE, Rows, rounded_or_dash};
+use super::tables::{Metric, RATE, Rows, SECONDS, rounded_or_dash};
 use crate::data::scenario::GROWTH_SCENARIO;
 use crate::data::text_table::TextTable;
 use crate::measurements::disk::DISK_PROBE_JOB;
@@ -23,7 +23,7 @@ pub(super) fn bulk_work(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
     let rows = Rows::of(run, DISK_SCENARIO);
     let metrics = [
         RATE,
-        BANDWIDTH,
+        SECONDS,
         Metric::thousands("other client's `OK` p50, ms", "latencies.ok.p50_us"),
         Metric::thousands("other client's `OK` p99, ms", "latencies.ok.p99_us"),
         Metric::thousands("delivery p99, ms", "latencies.delivery.p99_us"),

@@ -48,8 +48,8 @@ fn range_table(table: &TextTable, by_round: &[&TextTable]) -> TextTable {
         });
         let Some(same_rows) = same_rows.collect::<Option<Vec<_>>>() else { continue };
         let values = (labels..line.len()).map(|column| {
-            let cells = same_rows.iter().map(|row| row[column].as_str());
-            range(cells)
+            // If the best peer differs between rounds, the ratio of the medians can be an extreme.
+            range(same_rows.iter().chain([&line]).map(|row| row[column].as_str()))
         });
         ranges.push(line[..labels].iter().cloned().chain(values));
     }

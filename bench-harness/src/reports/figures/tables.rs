@@ -3,7 +3,7 @@
 
 use anyhow::{Context, ensure};
 
-use crate::data::results::number;
+use crate::data::results::{Spread, number};
 use crate::data::text_table::TextTable;
 use crate::reports::result_groups::{Group, corpus_of};
 use crate::testbed::engine::{STRFRY, ZEOLITE};
@@ -118,11 +118,22 @@ impl<'a> Rows<'a> {
         value.with_context(|| format!("{relay} {} {case} has no {}", self.scenario, metric.path))
     }
 
-    /// Returns the relay's geometric mean over the selected cases.
+    /// Takes the relay's geometric mean over the selected cases in each round, and returns the
+    /// median. A mean of the cases' medians could lie outside the range of the rounds.
     pub(super) fn mean(&self, relay: &str, metric: Metric) -> anyhow::Result<f64> {
         ensure!(!self.cases.is_empty(), "no row of {} has {}", self.scenario, metric.path);
-        let values = self.cases.iter().map(|case| self.value(case, relay, metric));
-        Ok(values.product::<anyhow::Result<f64>>()?.powf(1.0 / self.cases.len() as f64))
+        let mean_of_round = |round: u32| {
+            let values = self.cases.iter().map(|case| {
+                let row = self.group(case, relay)?.passed().find(|row| row.round == round)?;
+                Some(row.value(metric.path)?.as_f64()? * metric.scale)
+            });
+            Some(values.product::<Option<f64>>()?.powf(1.0 / self.cases.len() as f64))
+        };
+        let rounds = self.groups.iter().map(|group| group.rounds()).max().unwrap_or(0);
+        let means = Spread::of((0..rounds).filter_map(mean_of_round));
+        means.map(|means| means.median).with_context(|| {
+            format!("{relay} {} {} has no {}", self.scenario, self.cases.join(", "), metric.path)
+        })
     }
 
     /// Compares zeolite's mean with the best other relay's, if any. Above 1, zeolite is ahead.
