@@ -39,6 +39,7 @@ const COMMAND_LINES: &[&str] = &[
     "backup copies --keep 2",
     "restore copies --dry-run",
     "restore copies",
+    "restore copies --merge-other-relay",
     "restore missing",
     "compact --in-place",
     "repair --in-place",
