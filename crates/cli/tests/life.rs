@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 29] = [
+const REGRESSION_SEEDS: [u64; 30] = [
     40,
     39_555_266,
     567_281_215,
@@ -13,6 +13,7 @@ const REGRESSION_SEEDS: [u64; 29] = [
     1_373_832_536,
     1_776_947_667,
     1_974_966_531,
+    2_013_302_126,
     2_140_472_891,
     2_216_703_539,
     2_255_379_708,

@@ -4,6 +4,8 @@ mod query_cost;
 mod query_results;
 mod requests;
 
+use std::collections::HashSet;
+
 use super::authors::{BLOCKED_WORD, COLLECTED, NON_MEMBER};
 use super::events::{Event, EventIndex};
 use super::model::StoreChecker;
@@ -69,19 +71,19 @@ impl Simulation {
     fn await_size_limit(&mut self, role: Role) -> Vec<EventIndex> {
         let limits = self.limits_of(role);
         let mut waits_s = Vec::new();
-        let mut stored_before = None;
+        let mut seen = HashSet::new();
         loop {
             let events = self.export(role, "");
             let bytes = limits.counted_bytes(&self.authors.events, events.iter().copied());
             if limits.bytes_max.is_none_or(|max| bytes <= max + max / 100) {
                 return events;
             }
-            // Restart the deadline if a mirror has added more events.
-            if stored_before.is_none_or(|before| bytes > before) {
+            // Restart the deadline if a mirror has added events, even fewer than were just evicted.
+            if events.iter().any(|event| !seen.contains(event)) {
                 waits_s = vec![1; RETENTION_PASS_S_MAX as usize];
                 waits_s.push(limits.retention_s);
             }
-            stored_before = stored_before.max(Some(bytes));
+            seen.extend(events);
             let wait_s = waits_s.pop().unwrap_or_else(|| panic!("{role:?} stays at {bytes} bytes"));
             self.machine.skip(wait_s);
         }
