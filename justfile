@@ -278,7 +278,7 @@ bench-generator: build-programs
 
 # Check the library crates' Rust API for breaking changes since a release; installs cargo-semver-checks if it is missing
 [private]
-check-api RELEASE="d2092d29":
+check-api RELEASE="5f42e312":
     cargo semver-checks --version || cargo install --locked cargo-semver-checks
     CARGO_BUILD_BUILD_DIR="$PWD/target/semver-checks/build" cargo semver-checks --baseline-rev {{RELEASE}} --release-type minor --workspace {{ if RELEASE =~ "^(a30e3b8|22e9b1c|4d834a8)" { "--exclude zeolite-client" } else { "" } }} {{ if RELEASE =~ "^(a30e3b8|22e9b1c|4d834a8|76b645e)" { "--exclude zeolite-cpu" } else { "" } }} --exclude zeolite-plugin --exclude zeolite-cli --exclude zeolite-bench --exclude zeolite-loadgen --exclude zeolite-testkit
 

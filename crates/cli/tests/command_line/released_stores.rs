@@ -206,9 +206,18 @@ fn roles_and_the_relays_key_outlive_administration_and_copies() {
 
 #[test]
 fn members_codes_roles_and_bans_from_older_releases_still_apply() {
-    ["8-4d834a8", "9-76b645e", "9-8f24512", "9-14d4c5a", "9-6a75f288", "9-5d51d877", "9-d2092d29"]
-        .into_iter()
-        .for_each(check_private_relay);
+    [
+        "8-4d834a8",
+        "9-76b645e",
+        "9-8f24512",
+        "9-14d4c5a",
+        "9-6a75f288",
+        "9-5d51d877",
+        "9-d2092d29",
+        "9-5f42e312",
+    ]
+    .into_iter()
+    .for_each(check_private_relay);
 }
 
 fn check_private_relay(name: &str) {
@@ -235,7 +244,7 @@ fn check_private_relay(name: &str) {
 
 #[test]
 fn eviction_state_from_older_releases_is_preserved() {
-    ["9-14d4c5a", "9-6a75f288", "9-5d51d877", "9-d2092d29"]
+    ["9-14d4c5a", "9-6a75f288", "9-5d51d877", "9-d2092d29", "9-5f42e312"]
         .into_iter()
         .for_each(check_eviction_file);
 }
@@ -253,7 +262,9 @@ fn check_eviction_file(name: &str) {
 
 #[test]
 fn mirror_resumes_from_sync_state_of_older_releases() {
-    ["9-14d4c5a", "9-6a75f288", "9-5d51d877", "9-d2092d29"].into_iter().for_each(check_sync_state);
+    ["9-14d4c5a", "9-6a75f288", "9-5d51d877", "9-d2092d29", "9-5f42e312"]
+        .into_iter()
+        .for_each(check_sync_state);
 }
 
 fn check_sync_state(name: &str) {
@@ -353,7 +364,11 @@ fn mirror_dry_run_creates_no_store_and_works_while_relay_runs() {
 
 #[test]
 fn scheduled_backup_and_restored_store_of_a_release_are_recognised() {
-    let dir = unpack("9-d2092d29");
+    ["9-d2092d29", "9-5f42e312"].into_iter().for_each(check_scheduled_backup);
+}
+
+fn check_scheduled_backup(name: &str) {
+    let dir = unpack(name);
     let said = dir.ok("restore copies --db restored").stderr;
     assert!(said.contains("The backup is of this store"), "{said}");
     assert_eq!(sorted(dir.export("restored")), sorted(lines(&dir, "exported.ndjson")));

@@ -198,9 +198,10 @@ fn store_without_readable_metadata_is_salvaged() {
 #[test]
 fn backup_of_every_release_is_restored_whole() {
     let formats = (1..=FORMAT_VERSION).map(released_store);
-    for dir in formats
-        .chain(["8-4d834a8", "9-76b645e", "9-6a75f288", "9-5d51d877", "9-d2092d29"].map(unpack))
-    {
+    for dir in formats.chain(
+        ["8-4d834a8", "9-76b645e", "9-6a75f288", "9-5d51d877", "9-d2092d29", "9-5f42e312"]
+            .map(unpack),
+    ) {
         dir.ok("backup backup --db store");
         let before = all_files(&dir.path("backup"));
         let expected = sorted(dir.export("store"));
