@@ -262,6 +262,10 @@ pub(crate) const ADMITTER_INBOX_BATCHES: usize = 256;
 /// running the stages in parallel than from saving a wake-up.
 pub(crate) const INLINE_EVENTS_MAX: usize = 8;
 
+/// How long a removal waits for the next timer tick after a failed write. Ticks come every second,
+/// but end before a reload or shutdown, which waits for the removal's caller.
+pub(crate) const REMOVAL_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Events admitted as one batch. At 3 us each, live events are at most 10 ms late.
 pub(crate) const ADMIT_BATCH_EVENTS_MAX: usize = 2048;
 

@@ -3,6 +3,8 @@
 use std::io::Write;
 use std::net::TcpStream;
 use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
 use serde_json::Value;
 use zeolite_testkit::{Factory, RelayProcess, TestDir, WsClient, eventually};
@@ -81,6 +83,21 @@ fn writes_resume_when_the_disk_works_again() {
     drop(relay);
     assert_eq!(dir.export("db").len(), stored);
     dir.ok("check --db db");
+}
+
+#[test]
+fn relay_stops_while_a_ban_waits_for_the_failing_disk() {
+    let dir = test_dir();
+    let relay = serve_with_shim(&dir, "");
+    let mut factory = Factory::new(1);
+    dir.write("sync-fails", b"");
+    let (accepted, _) = publish(&relay, &factory.note(0, TIME, "x")).expect("an answer");
+    assert!(!accepted);
+    // Let a timer tick fail too, so that removals wait for the next one.
+    thread::sleep(Duration::from_millis(1_200));
+    dir.ok(&format!("admin --db db banpubkey {}", factory.pubkey(0)));
+    relay.signal("TERM");
+    eventually("the relay has stopped", || relay.log().contains("service: stopped"));
 }
 
 #[test]

@@ -8,7 +8,7 @@ use zeolite_store::Admitter;
 
 use super::{AdmitterInput, AdmitterStage};
 use crate::ingest::stages::verify::CheckedBatch;
-use crate::limits::INLINE_EVENTS_MAX;
+use crate::limits::{INLINE_EVENTS_MAX, REMOVAL_RETRY_TIMEOUT};
 use crate::system::stage::{Shortcut, Stage};
 
 /// Where the verifiers send their batches.
@@ -65,9 +65,17 @@ pub(crate) fn run(stage: Stage<AdmitterStage>, inbox: &Receiver<AdmitterInput>) 
             // Leave the message in the inbox, where it keeps the verifiers from overtaking it.
             let mut select = Select::new();
             select.recv(inbox);
-            written.iter().for_each(|written| _ = select.recv(written));
-            select.ready();
+            let is_tick_overdue = if let Some(written) = &written {
+                select.recv(written);
+                select.ready_timeout(REMOVAL_RETRY_TIMEOUT).is_err()
+            } else {
+                select.ready();
+                false
+            };
             state = stage.lock();
+            if is_tick_overdue {
+                state.expire();
+            }
         }
     }
     drop(state);
