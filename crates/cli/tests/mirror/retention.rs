@@ -221,6 +221,26 @@ fn mirror_does_not_restore_recently_evicted_events() {
 }
 
 #[test]
+fn recently_evicted_events_return_when_a_reload_exempts_their_author() {
+    let (mut factory, now) = (Factory::new(2), now());
+    let friend = factory.pubkey(0);
+    let evicted = [now - 2, now - 1].map(|at| factory.draft(0).at(at).padded_to(100_000).build());
+    let events = [&evicted[..], &large_notes(now, 10)].concat();
+    let upstream = Relay::start("");
+    let relay = mirror_of(&upstream.url, SIZE_LIMIT_CONFIG);
+    publish(&relay.url, &events);
+    relay.await_metric("zeolite_retention_removed_total{rule=\"size\"}", 2);
+    publish(&upstream.url, &evicted);
+    relay.await_metric(&format!("{OUTCOME_METRIC_PREFIX}\"blocked\"}}"), 2);
+    relay.reload_with(&format!(
+        "{SIZE_LIMIT_CONFIG}[[retention]]\nauthors = ['{friend}']\n\
+         [[mirror]]\nname = 'up'\nurl = '{}'\n",
+        upstream.url
+    ));
+    eventually("they are back", || ids_at(&relay.url) == ids_of(&events));
+}
+
+#[test]
 fn events_return_when_their_ban_is_lifted() {
     let mut factory = Factory::new(77);
     let author = factory.pubkey(0);

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use zeolite_mirror::RecentIds;
+use zeolite_policy::Retention;
 use zeolite_proto::Timestamp;
 use zeolite_store::{ReadError, Store};
 
@@ -26,7 +27,7 @@ pub(crate) struct EvictedIdsHandover(Mutex<Option<Evicted>>);
 struct Evicted {
     ids: RecentIds,
     removed_at: Instant,
-    bytes_max: u64,
+    retention: Retention,
 }
 
 pub(super) struct EvictionWatermark {
@@ -40,16 +41,21 @@ pub(super) struct EvictionWatermark {
 }
 
 impl EvictionWatermark {
-    /// Inherits the evicted ids from before a reload, unless the limit was raised. Does no IO.
+    /// Inherits the evicted ids from before a reload, unless it raised the limit or changed the
+    /// rules. Does no IO.
     pub(super) fn new(
         store: Store,
         policy: Arc<PolicyState>,
         handover: &EvictedIdsHandover,
     ) -> Self {
         let current = Arc::clone(&policy.current());
-        let bytes_max = current.rules.retention.bytes_max.unwrap_or(u64::MAX);
+        let retention = &current.rules.retention;
+        let still_applies = |evicted: &Evicted| {
+            retention.rules == evicted.retention.rules
+                && retention.bytes_max.is_some_and(|max| Some(max) <= evicted.retention.bytes_max)
+        };
         let mut removed_at = None;
-        if let Some(evicted) = handover.0.lock().take().filter(|it| bytes_max <= it.bytes_max) {
+        if let Some(evicted) = handover.0.lock().take().filter(still_applies) {
             *policy.evicted.write() = evicted.ids;
             removed_at = Some(evicted.removed_at);
         }
@@ -64,10 +70,10 @@ impl EvictionWatermark {
     }
 
     pub(super) fn hand_over(self, handover: &EvictedIdsHandover) {
-        let bytes_max = self.policy.current().rules.retention.bytes_max;
-        if let Some((removed_at, bytes_max)) = self.removed_at.zip(bytes_max) {
+        if let Some(removed_at) = self.removed_at {
+            let retention = self.policy.current().rules.retention.clone();
             let ids = mem::take(&mut *self.policy.evicted.write());
-            *handover.0.lock() = Some(Evicted { ids, removed_at, bytes_max });
+            *handover.0.lock() = Some(Evicted { ids, removed_at, retention });
         }
     }
 
