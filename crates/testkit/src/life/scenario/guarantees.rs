@@ -94,11 +94,15 @@ impl Scenario {
         self.settle();
     }
 
-    /// Waits for zero index lag. Searching wouldn't reveal a stall, as it also scans the log.
+    /// Waits until every event stored so far is indexed; a collector may add more meanwhile.
+    /// Searching wouldn't reveal a stall, as it also scans the log.
     pub(super) fn await_search_index(&mut self) -> bool {
+        const STORED: &str = "zeolite_events_total{verdict=\"stored\"}";
+        let stored_before = self.site.monitor.metric(STORED);
         CLOCK_ADVANCES_S.into_iter().any(|wait_s| {
             self.skip(wait_s);
-            self.site.monitor.metric("zeolite_search_lag_events") == 0
+            let added = self.site.monitor.metric(STORED) - stored_before;
+            self.site.monitor.metric("zeolite_search_lag_events") <= added
         })
     }
 
