@@ -22,7 +22,7 @@ const DAY_S: u64 = 86_400;
 const DAY: Duration = Duration::from_secs(DAY_S);
 
 /// Seeds that have exposed a bug.
-const REGRESSION_SEEDS: [u64; 3] = [14, 2_487_812_654, 2_310_615_225];
+const REGRESSION_SEEDS: [u64; 6] = [14, 97, 176, 261, 2_487_812_654, 2_310_615_225];
 
 /// Notes, reactions, rare kinds, deletions, and competing versions of profiles and articles. Some
 /// expire, but all before `calm_day`.
