@@ -36,8 +36,9 @@ impl Simulation {
     }
 
     /// Corrupts the signature of one of the `stored` notes in the stopped main relay's file, and
-    /// removes it from the list. Returns false if there is no note.
-    pub(super) fn corrupt_note(&mut self, stored: &mut Vec<EventIndex>) -> bool {
+    /// removes it from the list. Returns false if there is no note, or if fewer than `intact_min`
+    /// events would remain.
+    pub(super) fn corrupt_note(&mut self, stored: &mut Vec<EventIndex>, intact_min: usize) -> bool {
         let events = &self.authors.events;
         let notes = stored
             .iter()
@@ -47,6 +48,9 @@ impl Simulation {
         // Draw even without notes, because their number depends on timing.
         let draw = self.rng.random::<u32>() as usize;
         let Some(&note) = notes.get(draw % notes.len().max(1)) else { return false };
+        if stored.len() <= intact_min {
+            return false;
+        }
         let hex = events[note].json["sig"].as_str().expect("an event is signed");
         let byte = |at: usize| u8::from_str_radix(&hex[2 * at..][..2], 16).expect("it is hex");
         let signature: [u8; 64] = std::array::from_fn(byte);

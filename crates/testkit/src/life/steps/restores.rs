@@ -33,7 +33,8 @@ impl Simulation {
         self.log_step(format_args!("{signal:?}, and {command} of a store that is {old:?}"));
         self.stop(Role::Main, signal);
         let mut expected = self.export(Role::Main, "");
-        if old == OldStore::Corrupt && !self.corrupt_note(&mut expected) {
+        // `repair` refuses a store without any readable event.
+        if old == OldStore::Corrupt && !self.corrupt_note(&mut expected, 1) {
             old = OldStore::Intact;
         }
         let code = self.replace_store(&format!("{command} --in-place"), old);
@@ -81,7 +82,7 @@ impl Simulation {
         }
         let mut expected =
             if old == OldStore::Missing { Vec::new() } else { self.export(Role::Main, "") };
-        if old == OldStore::Corrupt && !self.corrupt_note(&mut expected) {
+        if old == OldStore::Corrupt && !self.corrupt_note(&mut expected, 0) {
             old = OldStore::Intact;
         }
 
