@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 37] = [
+const REGRESSION_SEEDS: [u64; 39] = [
     40,
     39_555_266,
     567_281_215,
@@ -30,10 +30,12 @@ const REGRESSION_SEEDS: [u64; 37] = [
     3_881_284_578,
     3_892_627_082,
     3_957_771_798,
+    4_790_412_385,
     4_823_235_003,
     5_148_408_004,
     5_157_182_127,
     5_677_420_192,
+    5_722_320_447,
     5_928_533_965,
     6_162_355_679,
     6_293_872_952,

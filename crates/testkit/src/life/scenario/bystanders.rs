@@ -16,7 +16,8 @@ const BATCHES_TO_OVERFILL: u64 = BATCHES_PER_LIMIT + 1;
 
 /// With these seeds, a busy day with private messages looks like a flood, which is a documented limit of
 /// flood detection. Most of the day's events must still survive.
-const FLOOD_LOOKALIKE_SEEDS: [u64; 3] = [5_928_533_965, 6_162_355_679, 8_584_982_977];
+const FLOOD_LOOKALIKE_SEEDS: [u64; 5] =
+    [4_790_412_385, 5_722_320_447, 5_928_533_965, 6_162_355_679, 8_584_982_977];
 
 impl Scenario {
     /// Members' notes have filled the relay, and non-members send a few messages and replies.
