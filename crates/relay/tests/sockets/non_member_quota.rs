@@ -145,7 +145,9 @@ fn mirror_obeys_the_quota_and_does_not_restore_evicted_events() {
     let mut client = relay.client();
     let removed = "zeolite_retention_removed_total{rule=\"strangers\"}";
     eventually("the newest are copied", || is_stored(&mut client, &mentions[199]));
-    eventually("the quota holds", || relay.metric(removed) > 0 && stored_bytes(&relay) <= QUOTA);
+    // The series appears once the retention thread has started.
+    let has_evicted = || relay.find_metric(removed).is_some_and(|events| events > 0);
+    eventually("the quota holds", || has_evicted() && stored_bytes(&relay) <= QUOTA);
     // Any NIP-77 job from now on comes from one of the mirror's periodic resyncs.
     let comparisons = || upstream.metric("zeolite_jobs_total{kind=\"reconcile\"}");
     let before = comparisons();
