@@ -379,8 +379,12 @@ pub(crate) const SUB_CHANGES_PER_TICK_MAX: usize = 1_024;
 pub(crate) const SHARED_EVENT_BYTES_MIN: usize = 16 << 10;
 
 /// Deliveries of one message that the fan-out itself writes to sockets, if there are several cores.
-/// The senders write the rest.
+/// The senders write the rest. It also limits the `OK`s of one commit that the committer writes.
 pub(crate) const DIRECT_WRITES_MAX: usize = 4;
+
+/// The committer writes `OK`s itself only if it has been idle for this long. When events follow
+/// each other more closely, its write delays the delivery of the next one.
+pub(crate) const DIRECT_OK_IDLE_MIN: Duration = Duration::from_millis(1);
 
 /// The number of connections per group that the fan-out hands to a sender thread.
 pub(crate) const SENDER_GROUP_CONNS: usize = 32;

@@ -16,7 +16,8 @@
 //!
 //! Waking an idle writer costs as much as writing a frame. So if the buffer is empty and an event
 //! has few recipients, the fan-out writes to the socket itself, and leaves any remainder to the
-//! writer. Query jobs do the same with stored events: see `direct_write.rs`.
+//! writer. The committer does the same with a lone `OK`, and query jobs with stored events: see
+//! `direct_write.rs`.
 //!
 //! A subscription's frames are added under the buffer's lock, and only while its
 //! [`SubscriptionToken`] is active. Ending it takes the same lock, so nothing is sent for a `REQ`

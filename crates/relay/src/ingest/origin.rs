@@ -11,6 +11,7 @@ use zeolite_websocket::push_text;
 use super::checks::recheck::PolicyVersion;
 use super::stages::queue::InFlight;
 use super::stages::replicate::HeldResponse;
+use crate::conn::send_buffer::Flush;
 use crate::conn::{Conn, ConnId, SignatureStreak};
 use crate::data_dir::non_member_file::SenderGroup;
 use crate::data_dir::removals::RemovalLog;
@@ -388,7 +389,9 @@ pub(crate) struct Response {
 
 impl Response {
     /// Sends the responses. Consecutive ones for the same client share one wake-up and one write.
-    pub(crate) fn send_all(responses: &[Self]) {
+    /// Returns the bytes that were written directly to sockets.
+    pub(crate) fn send_all(responses: &[Self], flush: Flush) -> usize {
+        let mut sent_bytes = 0;
         let mut frames = Vec::new();
         for responses in
             responses.chunk_by(|a, b| a.origin.source.has_same_reply_target(&b.origin.source))
@@ -407,9 +410,10 @@ impl Response {
                 }
             }
             if let Source::Client { conn, .. } = &responses[0].origin.source {
-                conn.send_buffer.acknowledge(answered_bytes, &frames);
+                sent_bytes += conn.send_buffer.acknowledge(answered_bytes, &frames, flush);
             }
         }
+        sent_bytes
     }
 
     fn push_ok(&self, conn: &Conn, is_hidden: bool, frames: &mut Vec<u8>) {

@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use tokio::net::tcp::OwnedWriteHalf;
 use zeolite_session::SubKey;
 
-use super::{Closing, ResumableProducers, SendBuffer, SharedEvents, TakeResult, event_bytes};
+use super::{
+    Closing, Flush, ResumableProducers, SendBuffer, SharedEvents, TakeResult, event_bytes,
+};
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum ReaderPhase {
@@ -55,19 +57,25 @@ impl SendBuffer {
 
     /// Releases `bytes` of in-flight events without a reply.
     pub(crate) fn on_ingest_finished(&self, bytes: usize) {
-        self.acknowledge(bytes, &[]);
+        self.acknowledge(bytes, &[], Flush::ByWriter);
     }
 
-    /// Releases `bytes` of in-flight events, and queues their `OK` frames.
-    pub(crate) fn acknowledge(&self, bytes: usize, frames: &[u8]) {
-        let wake_reader = self.update(|state| {
+    /// Releases `bytes` of in-flight events, and queues their `OK` frames. Returns the bytes that
+    /// were written directly, which happens only if nothing else is queued.
+    pub(crate) fn acknowledge(&self, bytes: usize, frames: &[u8], flush: Flush) -> usize {
+        let (sent, wake_reader) = self.update(|state| {
+            let is_direct =
+                flush == Flush::Immediate && state.is_open() && state.queued_bytes() == 0;
             state.push_reply(|out| out.extend_from_slice(frames));
+            let sent = if is_direct { state.send() } else { 0 };
+            state.reply_bytes -= sent;
             state.ingest_bytes -= bytes;
-            state.take_waiting_reader(&self.bounds)
+            (sent, state.take_waiting_reader(&self.bounds))
         });
         if wake_reader {
             self.reader_wakeup.notify_one();
         }
+        sent
     }
 }
 

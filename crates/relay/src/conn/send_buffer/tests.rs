@@ -102,7 +102,7 @@ fn reader_pauses_until_replies_are_written_and_events_acknowledged() {
     assert!(send_buffer.poll_reader_may_resume());
     send_buffer.on_ingest_started(1001);
     assert!(!send_buffer.poll_reader_may_resume());
-    send_buffer.acknowledge(1001, b"the frame of an OK");
+    send_buffer.acknowledge(1001, b"the frame of an OK", Flush::ByWriter);
     assert!(send_buffer.poll_reader_may_resume());
 }
 
@@ -151,6 +151,24 @@ pub(crate) async fn connect(send_buffer: &SendBuffer) -> TcpStream {
     send_buffer.set_socket(Some(Arc::new(socket)));
     assert_eq!(send_buffer.take(&mut Vec::new()), TakeResult::Nothing);
     far
+}
+
+#[tokio::test]
+async fn ok_goes_to_the_socket_at_once_unless_frames_are_queued() {
+    let (send_buffer, _) = send_buffer();
+    let mut far = connect(&send_buffer).await;
+    // Written replies do not count toward the limit that pauses the reader.
+    for _ in 0..2 {
+        assert_eq!(send_buffer.acknowledge(0, &[1; 100], Flush::Immediate), 100);
+        assert!(send_buffer.poll_reader_may_resume());
+    }
+    let mut read = [0; 200];
+    far.read_exact(&mut read).await.unwrap();
+    assert_eq!(read, [1; 200]);
+
+    send_buffer.ping();
+    assert_eq!(send_buffer.acknowledge(0, b"OK", Flush::Immediate), 0);
+    assert_eq!(take(&send_buffer), b"\x89\x00OK");
 }
 
 #[tokio::test]

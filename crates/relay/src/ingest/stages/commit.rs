@@ -7,8 +7,10 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Sender, TryRecvError};
 use zeolite_store::{CommitError, Committer, GroupCommit, PendingBatch};
 
+use crate::conn::send_buffer::Flush;
 use crate::ingest::origin::Response;
 use crate::ingest::throttle::store_growth::GrowthNotifier;
+use crate::limits::{DIRECT_OK_IDLE_MIN, DIRECT_WRITES_MAX};
 use crate::metrics::Metrics;
 
 /// A message to the committer thread. If its inbox is full the admitter waits.
@@ -29,7 +31,9 @@ pub(crate) fn commit(
     mut notifier: GrowthNotifier,
 ) {
     let mut group = GroupCommit::default();
+    let mut last_commit = Instant::now();
     while let Some(first) = next_input(&mut group, committer, inbox) {
+        let was_idle = last_commit.elapsed() >= DIRECT_OK_IDLE_MIN;
         let mut batches = Vec::new();
         let mut responses = Vec::new();
         let mut done = Vec::new();
@@ -55,7 +59,11 @@ pub(crate) fn commit(
         for response in &mut responses {
             group.finalize(&mut response.outcome);
         }
-        send_responses(responses, metrics);
+        // Writing costs less than waking a connection's task, but must not delay the next commit.
+        let is_direct = was_idle && responses.len() <= DIRECT_WRITES_MAX && inbox.is_empty();
+        let flush = if is_direct { Flush::Immediate } else { Flush::ByWriter };
+        send_responses(responses, flush, metrics);
+        last_commit = Instant::now();
     }
 }
 
@@ -92,7 +100,7 @@ fn commit_all(
     Ok(())
 }
 
-fn send_responses(mut responses: Vec<Response>, metrics: &Metrics) {
+fn send_responses(mut responses: Vec<Response>, flush: Flush, metrics: &Metrics) {
     for mut response in responses.extract_if(.., |response| response.origin.held_response.is_some())
     {
         if let Some(held_response) = response.origin.held_response.take() {
@@ -103,5 +111,5 @@ fn send_responses(mut responses: Vec<Response>, metrics: &Metrics) {
     for response in &responses {
         metrics.record_outcome(response.origin.receipt, &response.outcome, now);
     }
-    Response::send_all(&responses);
+    metrics.sent_bytes.increment(Response::send_all(&responses, flush) as u64);
 }

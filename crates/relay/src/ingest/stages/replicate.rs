@@ -13,6 +13,7 @@ use zeolite_proto::{Event, Kind, KindClass, Outcome, Reason, Timestamp};
 use zeolite_store::Store;
 
 use super::admit::batch::{AdmitBatch, Entry, EventState};
+use crate::conn::send_buffer::Flush;
 use crate::ingest::origin::{Origin, Response};
 use crate::metrics::Metrics;
 
@@ -126,6 +127,6 @@ impl Drop for HeldResponse {
             self.metrics.cluster_unreplicated.increment(1);
             response.outcome = Outcome::refused(Reason::error("not replicated yet"));
         }
-        Response::send_all(&[response]);
+        Response::send_all(&[response], Flush::ByWriter);
     }
 }
