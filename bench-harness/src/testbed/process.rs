@@ -119,7 +119,8 @@ fn is_exec_pending(pid: u32) -> bool {
         let process = procfs::process::Process::new(pid.cast_signed());
         return process.is_ok_and(|process| process.is_alive());
     }
-    fs::read("/proc/self/cmdline").is_ok_and(|own| own == line)
+    // The file is read in pieces, so an `exec` in between truncates the parent's command line.
+    fs::read("/proc/self/cmdline").is_ok_and(|own| own.starts_with(&line))
 }
 
 /// A child process. Dropping it kills its whole process group.
