@@ -156,8 +156,9 @@ fn backfill_after_a_reload_raises_the_limit_is_not_taken_for_a_flood() {
     eventually("the store fits", || ids_at(&relay.url).len() < 86);
     let table = format!("[[mirror]]\nname = 'up'\nurl = '{}'\n", upstream.url);
     relay.reload_with(&(SIZE_LIMIT_CONFIG.replace("1 MiB", "2 MiB") + &table));
-    let stored = format!("{OUTCOME_METRIC_PREFIX}\"stored\"}}");
-    eventually("the backfill has arrived", || relay.metric(&stored) > 700);
+    let count = |outcome: &str| relay.metric(&format!("{OUTCOME_METRIC_PREFIX}\"{outcome}\"}}"));
+    // If eviction starts during a download, the older events that follow are blocked.
+    eventually("the backfill has arrived", || count("stored") + count("blocked") > 700);
     eventually("the store is full again", || holds_the_newest(&ids_at(&relay.url), &events));
 }
 
