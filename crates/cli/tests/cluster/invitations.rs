@@ -237,7 +237,7 @@ fn non_member_quota_applies_on_every_node_and_exempts_member_group_messages() {
     for node in 0..3 {
         let removed = "zeolite_retention_removed_total{rule=\"strangers\"}";
         eventually("the quota holds", || {
-            cluster[node].metric(removed) > 0
+            cluster[node].find_metric(removed).is_some_and(|events| events > 0)
                 && cluster[node].metric("zeolite_stored_bytes") < quota + 100_000
         });
     }
