@@ -172,11 +172,19 @@ impl Simulation {
         output.code
     }
 
-    /// Ignores events that may have expired between the two exports.
+    /// Ignores events that may have expired between the two exports, and the versions that they had
+    /// replaced, which a restore then takes from the backup.
     fn have_same_events(&self, one: &[EventIndex], other: &[EventIndex]) -> bool {
         let [one, other] = [one, other].map(|events| BTreeSet::from_iter(events.iter().copied()));
         let now = self.machine.now();
-        one.symmetric_difference(&other).all(|&number| self.authors.events[number].is_expired(now))
+        let (expired, unexpired): (Vec<_>, Vec<_>) = one
+            .symmetric_difference(&other)
+            .map(|&number| &self.authors.events[number])
+            .partition(|event| event.is_expired(now));
+        unexpired.iter().all(|event| {
+            event.address.is_some()
+                && expired.iter().any(|it| it.address == event.address && it.replaces(event))
+        })
     }
 
     /// Frees the space of the stores that were kept, and checks that nothing else is left over.
