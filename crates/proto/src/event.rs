@@ -41,6 +41,13 @@ impl Event {
         Self::from_checked(event.record().into())
     }
 
+    /// Marks a copy of an event that its author has not published here. A relay serves it to the author
+    /// alone, and never uploads or replicates it. The mark is stored in the record, but not in the JSON.
+    #[must_use]
+    pub fn unpublished(&self) -> Self {
+        Self::from_checked(self.view().unpublished_record())
+    }
+
     /// Borrows the event as an [`EventRef`], for filter matching and zero-copy field access.
     pub fn view(&self) -> EventRef<'_> {
         EventRef::new(&self.0.record).expect("an event's record is well formed")

@@ -99,7 +99,7 @@ impl Hll {
     }
 
     /// Appends the registers as 512 hex digits (NIP-45).
-    pub fn push_hex(&self, out: &mut Vec<u8>) {
+    pub(crate) fn push_hex(&self, out: &mut Vec<u8>) {
         push_hex(out, &self.0);
     }
 }

@@ -83,6 +83,12 @@ impl Kind {
         }
     }
 
+    /// True for application data (NIP-78), drafts and their checkpoints (NIP-37). Where they are
+    /// private, only their author may read them: a `p` tag names no recipient.
+    pub fn is_author_only(self) -> bool {
+        matches!(self.0, 78 | 1234 | 30_078 | 31_234)
+    }
+
     /// True for requests to join or leave, which a relay answers itself (NIP-43).
     pub fn is_membership_request(self) -> bool {
         matches!(self, Self::JOIN_REQUEST | Self::LEAVE_REQUEST)

@@ -59,15 +59,6 @@ impl FromStr for EventId {
     }
 }
 
-/// Replaces each `"npub1..."` in a hand-written filter's JSON with its hex form.
-pub fn npubs_to_hex(json: &str) -> String {
-    let parts = json.split('"').map(|part| match decode_bech32("npub", part) {
-        Some(key) => PubKey(key).to_string(),
-        None => part.to_owned(),
-    });
-    parts.collect::<Vec<_>>().join("\"")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,12 +79,5 @@ mod tests {
             assert!(text.parse::<PubKey>().is_err(), "{text}");
         }
         assert!(NPUB.parse::<EventId>().is_err(), "a key is no event");
-    }
-
-    #[test]
-    fn filters_may_name_keys_as_npub() {
-        let filter = |key| format!(r##"{{"authors":["{key}"],"#t":["npub1"]}}"##);
-        assert_eq!(npubs_to_hex(&filter(NPUB)), filter(HEX));
-        assert_eq!(npubs_to_hex(&filter(HEX)), filter(HEX));
     }
 }

@@ -51,11 +51,25 @@ impl Prefix {
     }
 }
 
+/// A limit on what a store keeps. A mirror needs it to decide when to offer a rejected event again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StorageLimit {
+    /// The event is too old, or was evicted. That lasts until the rules change or space is freed.
+    Retention,
+    /// The write budget of the size limit is spent. The event may be part of a flood.
+    Budget,
+    /// The non-member quota is full. The author may become a member.
+    Quota,
+}
+
 /// The reason in an `OK`, `CLOSED` or `NEG-ERR`: a prefix and a human-readable message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reason {
     pub prefix: Prefix,
     pub text: Cow<'static, str>,
+    /// The limit of the local store that rejected the event, if any. It is never sent or saved.
+    #[serde(skip)]
+    pub limit: Option<StorageLimit>,
 }
 
 impl Reason {
@@ -66,7 +80,23 @@ impl Reason {
 
     /// Creates a reason from a static or owned message.
     pub fn new(prefix: Prefix, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { prefix, text: text.into() }
+        Self { prefix, text: text.into(), limit: None }
+    }
+
+    /// Like [`Self::new`], for constants.
+    pub const fn fixed(prefix: Prefix, text: &'static str) -> Self {
+        Self { prefix, text: Cow::Borrowed(text), limit: None }
+    }
+
+    /// Like [`Self::fixed`], for a rejection by a storage limit.
+    pub const fn of_limit(limit: StorageLimit, prefix: Prefix, text: &'static str) -> Self {
+        Self { prefix, text: Cow::Borrowed(text), limit: Some(limit) }
+    }
+
+    /// Attributes a rejection to a storage limit.
+    #[must_use]
+    pub fn due_to(self, limit: StorageLimit) -> Self {
+        Self { limit: Some(limit), ..self }
     }
 
     /// Creates an `invalid:` reason.
@@ -127,16 +157,22 @@ pub enum Outcome {
 
 impl Outcome {
     /// The outcome for an event whose signature does not verify.
-    pub const BAD_SIGNATURE: Self = Self::Invalid(Reason {
-        prefix: Prefix::Invalid,
-        text: Cow::Borrowed("the signature is wrong"),
-    });
+    pub const BAD_SIGNATURE: Self =
+        Self::Invalid(Reason::fixed(Prefix::Invalid, "the signature is wrong"));
 
     /// Wraps a rejection reason: `Invalid` if it has that prefix, and otherwise `Blocked`.
     pub fn refused(reason: Reason) -> Self {
         match reason.prefix {
             Prefix::Invalid => Self::Invalid(reason),
             _ => Self::Blocked(reason),
+        }
+    }
+
+    /// The storage limit that rejected the event, if any.
+    pub fn limit(&self) -> Option<StorageLimit> {
+        match self {
+            Self::Invalid(reason) | Self::Blocked(reason) => reason.limit,
+            _ => None,
         }
     }
 

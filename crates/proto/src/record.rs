@@ -9,12 +9,14 @@
 //!    136      2  kind, big-endian
 //!    138      1  flags: bit 0 = has an `expiration` tag, and is no deletion or request to vanish
 //!                       bit 1 = the content is packed base64
+//!                       bit 2 = unpublished: only the author may read this copy
 //!    139      4  tags_len, big-endian: bytes of the tag section
 //!    143      t  tags, see `record/tags.rs`
 //!  143+t      *  content up to the end of the record: unescaped UTF-8, or see `record/content.rs`
 //! ```
 
 mod content;
+mod expiration;
 mod tags;
 
 use std::borrow::Cow;
@@ -38,6 +40,7 @@ const TAGS_OFFSET: usize = 143;
 
 const FLAG_EXPIRATION: u8 = 1;
 const FLAG_PACKED: u8 = 2;
+const FLAG_UNPUBLISHED: u8 = 4;
 
 /// A view of an event over the bytes of its record, in memory or in a store.
 #[derive(Clone, Copy)]
@@ -116,6 +119,27 @@ impl<'a> EventRef<'a> {
         self.sig().0 != [0; 64]
     }
 
+    /// Whether only its author may publish the event (NIP-70).
+    pub fn is_protected(self) -> bool {
+        self.tags_named(b"-").next().is_some()
+    }
+
+    /// Whether this copy is marked by [`Event::unpublished`](crate::Event::unpublished).
+    pub fn is_unpublished(self) -> bool {
+        self.record[FLAGS_OFFSET] & FLAG_UNPUBLISHED != 0
+    }
+
+    /// Whether this copy is hidden from the network whatever its kind: it is unsigned or unpublished.
+    pub fn is_restricted(self) -> bool {
+        self.is_unpublished() || !self.has_signature()
+    }
+
+    pub(crate) fn unpublished_record(self) -> Box<[u8]> {
+        let mut record: Box<[u8]> = self.record.into();
+        record[FLAGS_OFFSET] |= FLAG_UNPUBLISHED;
+        record
+    }
+
     /// When the author says the event was made.
     pub fn created_at(self) -> Timestamp {
         Timestamp(u64::from_be_bytes(self.field(CREATED_AT_OFFSET)))
@@ -165,31 +189,11 @@ impl<'a> EventRef<'a> {
         self.tags().filter_map(TagRef::letter_and_value)
     }
 
-    /// When the event expires: the first `expiration` tag whose value is a number (NIP-40).
-    /// A tag that cannot be read is ignored, and so is the tag on ephemeral kinds, on deletions and on
-    /// requests to vanish.
-    pub fn expiration(self) -> Option<Timestamp> {
-        if self.record[FLAGS_OFFSET] & FLAG_EXPIRATION == 0 || self.kind().is_ephemeral() {
-            return None;
-        }
-        match self.tag_value(b"expiration")? {
-            TagStr::Text(digits) if digits.iter().all(u8::is_ascii_digit) => {
-                std::str::from_utf8(digits).ok()?.parse().ok().map(Timestamp)
-            }
-            _ => None,
-        }
-    }
-
     /// Whether the event is more than `age_s` seconds old. Gift wraps get two extra days, because
     /// they are deliberately backdated (NIP-59).
     pub fn is_older(self, age_s: u64, now: Timestamp) -> bool {
         let grace_s = if self.kind().is_gift_wrap() { BACKDATED_S_MAX } else { 0 };
         self.created_at() < now.saturating_sub(age_s).saturating_sub(grace_s)
-    }
-
-    /// True once `now` has reached the event's expiration (NIP-40).
-    pub fn is_expired(self, now: Timestamp) -> bool {
-        self.expiration().is_some_and(|at| now >= at)
     }
 
     /// The address of a replaceable or addressable event; `None` for other kinds.

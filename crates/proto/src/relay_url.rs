@@ -39,6 +39,20 @@ mod tests {
         }
     }
 
+    /// A WHATWG parser would rewrite these, and so rename the state files of their mirrors.
+    #[test]
+    fn path_and_host_keep_their_spelling() {
+        for url in [
+            "wss://relay.example/a/../b",
+            "wss://relay.example/bücher?a='b'",
+            "wss://bücher.example",
+            "ws://127.1:7447",
+            "ws://[0:0::1]",
+        ] {
+            assert_eq!(normalise_relay_url(url).as_deref(), Some(url));
+        }
+    }
+
     /// NIP-42: case, default port and trailing slash do not matter; all else does.
     #[test]
     fn equivalent_urls_normalise_identically() {

@@ -52,6 +52,7 @@ impl PrivateKinds {
 ///
 /// An event of a private kind may be read by the keys in its `p` tags and by its author. The author
 /// of a gift wrap is a one-time key (NIP-59), or a key that the members of a group share (Concord).
+/// [Application data and drafts](Kind::is_author_only) have no recipients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Viewer {
     private_kinds: Arc<PrivateKinds>,
@@ -106,7 +107,8 @@ impl Viewer {
     }
 
     /// Marks the viewer as a network client. It can never read [unsigned](EventRef::has_signature)
-    /// events, since they may be decrypted messages.
+    /// events, since they may be decrypted messages, or other people's
+    /// [unpublished](EventRef::is_unpublished) ones.
     #[must_use]
     pub fn remote(self) -> Self {
         Self { is_remote: true, ..self }
@@ -173,8 +175,8 @@ impl Viewer {
 
     /// Whether the viewer is allowed to receive `event`.
     pub fn may_read(&self, event: EventRef<'_>) -> bool {
-        if self.is_remote && !event.has_signature() {
-            return false;
+        if self.is_remote && event.is_restricted() {
+            return self.logins_needed(event, None).is_some();
         }
         if !self.private_kinds.cover(event.kind()) {
             return true;
@@ -192,8 +194,9 @@ impl Viewer {
     /// The length of the shortest prefix of [`Self::logins`] that grants access to `event`: 0 if it
     /// is public, or `None` if access is denied. Passing `to` avoids scanning its tags.
     pub fn logins_needed(&self, event: EventRef<'_>, to: Option<&Recipients<'_>>) -> Option<usize> {
-        if self.is_remote && !event.has_signature() {
-            return None;
+        if self.is_remote && event.is_restricted() {
+            let as_author = self.position(&event.pubkey().0).filter(|_| event.has_signature());
+            return as_author.map(|at| at + 1);
         }
         let private_kinds = self.privilege.as_ref().map_or(&self.private_kinds, |(_, kinds)| kinds);
         if !private_kinds.cover(event.kind()) {
@@ -295,8 +298,9 @@ impl Viewer {
 }
 
 fn recipients(event: EventRef<'_>) -> impl Iterator<Item = &[u8; 32]> {
-    event.letter_tags().filter_map(|tag| match tag {
-        (b'p', TagStr::Hex(key)) => Some(key),
+    let has_recipients = !event.kind().is_author_only();
+    event.letter_tags().filter_map(move |tag| match tag {
+        (b'p', TagStr::Hex(key)) if has_recipients => Some(key),
         _ => None,
     })
 }

@@ -192,12 +192,17 @@ fn reused_parser_keeps_no_state_from_previous_event() {
     assert_eq!(parser.parse(&no_content), Err(EventError::Missing("content")));
 }
 
-/// Only the first `expiration` tag counts, and only if it is a number (NIP-40).
 #[test]
-fn expiration_comes_from_first_tag_if_numeric() {
+fn expiration_comes_from_first_numeric_tag() {
     for (kind, tags, expiration) in [
         (1, r#"[["expiration","100"]]"#, Some(100)),
         (1, r#"[["expiration","100"],["expiration","5"]]"#, Some(100)),
+        (1, r#"[["expiration","abc"],["expiration","5"]]"#, Some(5)),
+        (1, r#"[["expiration","100.75"]]"#, Some(100)),
+        (1, r#"[["expiration","1.5e9"]]"#, Some(1_500_000_000)),
+        (1, r#"[["expiration"," +100 "]]"#, Some(100)),
+        (1, r#"[["expiration","2027-01-01"]]"#, None),
+        (1, r#"[["expiration","NaN"],["expiration","inf"]]"#, None),
         (1, r#"[["expiration","abc"]]"#, None),
         (1, r#"[["expiration","-1"]]"#, None),
         (1, r#"[["expiration",""]]"#, None),
