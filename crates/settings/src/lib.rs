@@ -7,12 +7,13 @@
 
 #![forbid(unsafe_code)]
 
+mod fingerprint;
 mod forms;
-#[doc(hidden)]
 pub mod named_path;
 pub mod read;
 pub mod secrets;
 
+pub use fingerprint::non_default;
 pub use forms::*;
 pub use toml::Value;
 

@@ -148,9 +148,6 @@ fn common_date_formats_parse_to_correct_timestamp() {
                 ("%Y-%m-%d %H:%M UTC", 0, 60),
                 ("%a, %d %b %Y %H:%M:%S GMT", 0, 1),
                 ("%Y-%m-%d", 0, 86_400),
-                ("%Y/%-m/%-d", 0, 86_400),
-                ("%Y.%m.%d", 0, 86_400),
-                ("%B %-d, %Y", 0, 86_400),
                 ("%-d %b %Y", 0, 86_400),
             ],
         );
@@ -165,6 +162,8 @@ fn common_date_formats_parse_to_correct_timestamp() {
             ("01/02/2026", "year first"),
             ("1.2.26", "year first"),
             ("2026-02-30", "not a date"),
+            ("2026/1/31", "2026-01-31"),
+            ("January 31, 2026", "2026-01-31"),
             ("2026-01-01T00:00[Europe/Paris]", "not a date"),
             ("1969-12-31", "before 1970"),
             ("2026", "write 2026-01-01"),
@@ -290,20 +289,24 @@ fn booleans_accept_common_synonyms() {
 }
 
 #[test]
-fn utf8_and_utf16_files_decode_with_any_line_endings() {
+fn only_utf8_and_marked_utf16_files_decode_with_any_line_endings() {
     for_seeds(RUNS, |rng| {
         let rest: String = (0..20).map(|_| pick(rng, &['a', '\n', 'é', '語', '🦀'])).collect();
         let clean = format!("#{rest}");
         let mark = pick(rng, &["", "\u{feff}"]);
         let saved = format!("{mark}{}", clean.replace('\n', pick(rng, &["\n", "\r\n", "\r"])));
-        let little = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let little: Vec<u8> = saved.encode_utf16().flat_map(u16::to_le_bytes).collect();
         let big = saved.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for bytes in [saved.into_bytes(), little, big] {
-            assert_eq!(read::text_file(&bytes).as_ref(), Ok(&clean));
+        assert_eq!(read::text_file(saved.as_bytes()).as_ref(), Ok(&clean));
+        let not_utf8 = "line 1 is not UTF-8; save the file as UTF-8".to_owned();
+        let expected = if mark.is_empty() { Err(not_utf8) } else { Ok(clean) };
+        for bytes in [little, big] {
+            assert_eq!(read::text_file(&bytes).map_err(|error| error.to_string()), expected);
         }
     });
     let error = read::text_file(b"a\ncaf\xe9").unwrap_err();
     assert_eq!(error.to_string(), "line 2 is not UTF-8; save the file as UTF-8");
+    assert!(read::text_file(b"\xff\xfe\0\0a\0\0\0").is_err(), "UTF-32");
 }
 
 #[test]

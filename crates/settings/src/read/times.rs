@@ -98,11 +98,10 @@ fn parse_calendar_date(text: &str) -> Option<i64> {
     if let Ok(zoned) = rfc2822::parse(text) {
         return Some(zoned.timestamp().as_second());
     }
-    let with_month_name = ["%d %b %Y", "%d %B %Y", "%b %d %Y", "%B %d %Y"]
-        .iter()
-        .find_map(|format| Date::strptime(format, text.replace(',', "")).ok())
-        .filter(|date| date.year() >= 100);
-    let iso = with_month_name.map_or_else(|| to_iso(text), |date| Some(date.to_string()))?;
+    let iso = match Date::strptime("%d %b %Y", text) {
+        Ok(date) if date.year() >= 100 => date.to_string(),
+        _ => text.trim_end_matches(" UTC").replace(" +", "+").replace(" -", "-"),
+    };
     let pieces = Pieces::parse(&iso).ok()?;
     let offset = match pieces.to_numeric_offset() {
         Some(offset) => offset,
@@ -112,15 +111,4 @@ fn parse_calendar_date(text: &str) -> Option<i64> {
     };
     let time = pieces.date().to_datetime(pieces.time().unwrap_or(Time::midnight()));
     Some(offset.to_timestamp(time).ok()?.as_second())
-}
-
-/// Rewrites a year-first date such as `2026/1/31 12:00 UTC` as ISO 8601.
-fn to_iso(text: &str) -> Option<String> {
-    let text = text.strip_suffix("UTC").or(text.strip_suffix("GMT")).unwrap_or(text).trim_end();
-    let (day, clock) = text.split_once([' ', 'T', 't']).unwrap_or((text, ""));
-    let [year, month, day] = day.split(['-', '/', '.']).collect::<Vec<_>>()[..] else {
-        return None;
-    };
-    let day = format!("{year}-{month:0>2}-{day:0>2}");
-    Some(if clock.is_empty() { day } else { format!("{day}T{}", clock.replace(' ', "")) })
 }
