@@ -61,6 +61,20 @@ pub(crate) fn counted_tags(event: EventRef<'_>) -> impl Iterator<Item = (u8, Tag
     event.letter_tags().inspect(|_| Step::Tag.count(1))
 }
 
+/// Whether a deletion request covers the event, or a request to vanish does at the relays that it names.
+pub fn removes(request: EventRef<'_>, event: EventRef<'_>) -> bool {
+    let is_older = event.created_at() <= request.created_at();
+    let is_target = |target| match target {
+        Target::Event(id) => id == event.id(),
+        Target::Address(address) => is_older && event.address() == Some(address),
+    };
+    may_delete(&request.pubkey(), event)
+        && match request.kind() {
+            Kind::DELETION => named_targets(request).any(is_target),
+            kind => kind == Kind::VANISH && is_older,
+        }
+}
+
 pub(crate) fn may_delete(deleter: &PubKey, event: EventRef<'_>) -> bool {
     can_be_deleted(event.kind()) && owners(event).any(|owner| owner == *deleter)
 }

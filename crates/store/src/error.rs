@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use zeolite_proto::{RecordError, Seq};
+use zeolite_proto::{LogThrottle, RecordError, Seq};
 
 use crate::system::free_on_disk;
 
@@ -200,21 +200,24 @@ pub enum WriterError {
 }
 
 /// Counts the corrupt events that were omitted from results, and logs them at a limited rate.
-#[derive(Default)]
 pub(crate) struct CorruptionCounter {
     count: AtomicU64,
-    logged: Mutex<Option<Instant>>,
+    throttle: Mutex<LogThrottle>,
 }
 
 /// Minimum interval between log lines, since every query may hit the same corrupt event.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 
+impl Default for CorruptionCounter {
+    fn default() -> Self {
+        Self { count: AtomicU64::new(0), throttle: Mutex::new(LogThrottle::new(1, LOG_PERIOD)) }
+    }
+}
+
 impl CorruptionCounter {
     pub(crate) fn add(&self, what: &dyn Display) {
         self.count.fetch_add(1, Ordering::Relaxed);
-        let mut logged = self.logged.lock();
-        if logged.is_none_or(|at| at.elapsed() >= LOG_PERIOD) {
-            *logged = Some(Instant::now());
+        if self.throttle.lock().allows((), Instant::now()) {
             tracing::error!("skipped data that is damaged; run `check` to list all of it: {what}");
         }
     }

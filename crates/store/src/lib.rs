@@ -67,10 +67,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use zeolite_proto::{EventId, Seq};
+use zeolite_proto::{EventId, EventRef, Kind, Seq};
 
 pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk, VersionKeeper};
-pub use self::deletion::Tombstone;
+pub use self::deletion::{Tombstone, removes};
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError, WriterError};
 pub use self::maintenance::access::private_kinds_of;
 pub use self::maintenance::check::pages::{DamagedPage, check_pages};
@@ -78,12 +78,10 @@ pub use self::maintenance::check::pages_and_entries::{StoreCheck, check_store};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};
 pub use self::maintenance::copy::{CopyError, CopySource};
 pub use self::maintenance::journal::{note_readmission, note_removal};
-#[doc(hidden)]
 pub use self::maintenance::repair::merge::MergeReport;
 pub use self::maintenance::repair::{RepairCount, RepairError, RepairReport, RepairSource};
 pub use self::maintenance::salvage::salvage;
 pub use self::maintenance::stats::{Stats, TableStats};
-#[doc(hidden)]
 pub use self::maintenance::swap::{Swap, finish_swap};
 pub use self::memtable::batch::{PendingBatch, RemovedEvent};
 pub use self::op_counters::Work;
@@ -95,10 +93,9 @@ pub use self::scan::explanation::{Considered, Dimension, Estimate, Explanation};
 pub use self::scan::unfiltered::OldestFirst;
 pub use self::scan::{Scan, ScanOptions, ScanState};
 pub use self::snapshot::Snapshot;
-pub use self::system::{create_private_dir, free_on_disk, inherit_owner};
+pub use self::system::{create_private_dir, create_private_file, free_on_disk, inherit_owner};
 pub use self::tables::env::{DATA_FILE, format_of};
 pub use self::tables::foreign::foreign_tables;
-#[doc(hidden)]
 pub use self::tables::map_size::usable_map_bytes;
 pub use self::tables::meta::FORMAT_VERSION;
 pub use self::tables::removed::RemovedBlock;
@@ -192,8 +189,12 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
     let own_urls = OwnUrls::new(&options.own_urls);
     let (store, meta) =
         Store::assemble(dir, (env, tables, map), options, own_urls, signed_through, false)?;
-    let admitter = Admitter::new(&store, Arc::clone(&lock));
-    let committer = Committer::new(&store, lock, &meta)?;
+    let mut admitter = Admitter::new(&store, Arc::clone(&lock));
+    let mut committer = Committer::new(&store, lock, &meta)?;
+    // A corrupt store, or one on a full disk, must still open.
+    if let Err(error) = write::stored_requests::apply(&store, &mut admitter, &mut committer) {
+        tracing::error!(%error, "cannot apply the stored requests to vanish; restart to try again");
+    }
     Ok((store, admitter, committer))
 }
 
@@ -254,6 +255,11 @@ impl Store {
             is_read_only,
         };
         Ok((Self(Arc::new(inner)), meta))
+    }
+
+    /// Forces all commits so far to disk, whatever the [`Durability`] setting.
+    pub fn fsync(&self) -> Result<(), CommitError> {
+        Ok(self.0.env.force_sync()?)
     }
 
     /// Makes the writer's latest commits visible to a read-only store, by rereading the tail of the
@@ -328,6 +334,12 @@ impl Store {
     /// read-only.
     pub fn room_bytes(&self) -> usize {
         self.0.free_space().room_bytes()
+    }
+
+    /// Whether the event is a request to vanish (NIP-62) that names neither `ALL_RELAYS` nor one of
+    /// [`Options::own_urls`]. It takes effect only once the store is opened with such a URL.
+    pub fn ignores_request(&self, event: EventRef<'_>) -> bool {
+        event.kind() == Kind::VANISH && !self.0.own_urls.is_vanish_addressed_here(event)
     }
 
     /// The options in effect.

@@ -203,10 +203,10 @@ pub(crate) const LEAF_GAP_PAGES_MAX: u64 = 4 * REQUEST_COST_PAGES;
 /// The read-ahead window grows by one leaf for every N pages that the scan has read.
 pub(crate) const WINDOW_GROWTH_DIVISOR: u64 = 8;
 pub(crate) const READ_AHEAD_WINDOW_LEAVES_MIN: u64 = 24;
-pub(crate) const READ_AHEAD_WINDOW_LEAVES_MAX: u64 = 1_024;
+pub(crate) const READ_AHEAD_WINDOW_LEAVES_MAX: u64 = 512;
 
 /// Caps a read-ahead window, including overflow pages, at this multiple of its leaf count. Three
-/// windows use up to 36 MiB of page cache.
+/// windows use up to 18 MiB of page cache.
 pub(crate) const WINDOW_PAGES_PER_LEAF: u64 = 3;
 
 /// Branch pages prefetched ahead of a scan. In the log, each points to about 220 leaves.
@@ -429,8 +429,8 @@ pub(crate) const REBUILD_PROGRESS_EVENTS: u64 = 1_000_000;
 /// each of the relay's once-a-second admitter calls retries.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(900);
 
-/// Commits between checks for the reader slots of dead processes. Each takes a few system calls.
-pub(crate) const COMMITS_PER_STALE_READER_CHECK: u64 = 1_024;
+/// Time between checks for the reader slots of dead processes. Each takes a few system calls.
+pub(crate) const STALE_READER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How much shorter than its page count the data file may legitimately be, with 4 KiB pages. LMDB
 /// never writes pages that a transaction allocated but did not use.

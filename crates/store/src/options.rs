@@ -40,7 +40,8 @@ pub struct Options {
     /// Whether replaced and deleted events are kept in the archive, where only
     /// [`ArchiveWalk`](crate::ArchiveWalk) finds them.
     pub archive: bool,
-    /// The URLs of this relay. Requests to vanish are addressed to them (NIP-62).
+    /// The URLs of this relay. Requests to vanish are addressed to them (NIP-62), and opening the
+    /// store applies the stored requests that name one.
     pub own_urls: Vec<String>,
     /// Kinds with restricted read access, sorted. NIP-77 sets can exclude them at no extra cost.
     /// Changing the list makes the next open scan the time index.

@@ -93,7 +93,10 @@ impl<'s> Snapshot<'s> {
 
     /// Reads an event that was removed after this snapshot was taken, even if a request to vanish
     /// had already hidden it. Its checksum is not verified.
-    pub fn get_removed(&self, removed: &RemovedEvent) -> Result<Option<EventRef<'_>>, ReadError> {
+    pub(crate) fn get_removed(
+        &self,
+        removed: &RemovedEvent,
+    ) -> Result<Option<EventRef<'_>>, ReadError> {
         Ok(self.get_including_vanished(removed.seq)?.map(|stored| stored.event))
     }
 
@@ -200,7 +203,7 @@ impl<'s> Snapshot<'s> {
     }
 
     /// Like [`Self::contains_each`], but returns the stored events, with unverified checksums.
-    pub fn find_each<'e>(
+    pub(crate) fn find_each<'e>(
         &self,
         events: impl Iterator<Item = EventRef<'e>>,
     ) -> Result<Vec<Option<EventRef<'_>>>, ReadError> {

@@ -19,6 +19,19 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Creates a file that only its owner may read, to be renamed over a state file. The caller chooses a
+/// fixed name, so that kills leave at most one such file behind.
+pub fn create_private_file(path: &Path) -> io::Result<File> {
+    // Remove any leftover, as it would keep its mode. `create_new` catches a failure.
+    let _there_is_none = std::fs::remove_file(path);
+    let mut options = OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let file = options.write(true).create_new(true).open(path)?;
+    inherit_owner(path);
+    Ok(file)
+}
+
 /// Gives a file that root has created to the owner of its directory, so that a relay running as that
 /// user can open it. Call it for every new file in a store.
 ///

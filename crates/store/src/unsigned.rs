@@ -1,4 +1,5 @@
 //! Tracks whether the store holds unsigned events, which only embedding applications insert.
+//! [Unpublished](zeolite_proto::EventRef::is_unpublished) events count as unsigned here.
 //!
 //! They must be hidden from a [remote viewer](zeolite_proto::Viewer::remote). Index-only counts and
 //! NIP-77 accumulators cannot exclude them, so such viewers only use those if there are none.
@@ -73,7 +74,7 @@ fn find_unsigned(tables: &Tables, txn: &TreeTxn<'_>, after: Seq) -> Result<u64, 
     for entry in txn.log_after(after)? {
         let (key, value) = entry?;
         let seq = tables.log.seq_of(key)?;
-        if tables.read_event(seq, value).is_ok_and(|stored| !stored.event.has_signature()) {
+        if tables.read_event(seq, value).is_ok_and(|stored| stored.event.is_restricted()) {
             return Ok(seq.0.saturating_sub(1));
         }
     }

@@ -64,7 +64,9 @@ impl Store {
         let found = self.snapshot().and_then(|snapshot| {
             let stored = snapshot.find_each(items.iter().map(&view))?;
             let duplicate = |(item, stored): (&I, Option<EventRef<'_>>)| {
-                let stored = stored?;
+                // A published copy replaces an unpublished one.
+                let stored =
+                    stored.filter(|it| !it.is_unpublished() || view(item).is_unpublished())?;
                 (!view(item).is_expired(now)).then(|| compare(item, stored))
             };
             Ok(items.iter().zip(stored).map(duplicate).collect())

@@ -16,9 +16,6 @@ use crate::tables::meta::{self, Meta};
 use crate::tables::removed::Removed;
 use crate::tables::runs::{DiskRuns, RunEntry, RunMerger};
 
-/// The released name that log filters match.
-const LOG_TARGET: &str = "zeolite_store::sums::table";
-
 /// A row is two tallies, for all events and for private ones: count, 8 bytes | id sum, 32 bytes.
 const ROW_BYTES: usize = 2 * TALLY_BYTES;
 const TALLY_BYTES: usize = 40;
@@ -186,7 +183,6 @@ impl<'t, 'e> SumsTable<'t, 'e> {
         let total = runs.timeline_entries();
         if total > 0 {
             tracing::info!(
-                target: LOG_TARGET,
                 total,
                 "computing the NIP-77 sums of all events; this happens only once"
             );
@@ -199,7 +195,7 @@ impl<'t, 'e> SumsTable<'t, 'e> {
             let entry = entry?;
             done += 1;
             if done.is_multiple_of(REBUILD_PROGRESS_EVENTS) {
-                tracing::info!(target: LOG_TARGET, done, total, "making sums");
+                tracing::info!(done, total, "making sums");
             }
             if entry.seq() <= self.through && !removed.contains(entry.seq())? {
                 let is_private = private.binary_search(&entry.seq()).is_ok();

@@ -55,7 +55,6 @@ impl Drop for VersionKeeper {
 impl Store {
     /// Archives the replaced events of these authors from now on, as well as those of any
     /// [`VersionKeeper`]. Replaces the authors of an earlier call.
-    #[doc(hidden)]
     pub fn set_archived_authors(&self, authors: HashSet<PubKey>) {
         *self.0.archived_authors.configured.write() = authors;
     }

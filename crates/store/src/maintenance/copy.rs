@@ -67,7 +67,6 @@ impl CopySource {
     }
 
     /// As [`Store::id`], but safe on a corrupt store. `None` if the id is unreadable.
-    #[doc(hidden)]
     pub fn id(&self) -> Option<[u8; 16]> {
         let (env, dir) = (&self.env, self.env.path());
         if data_file(env).ok()?.is_none() {

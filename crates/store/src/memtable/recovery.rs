@@ -20,9 +20,6 @@ use crate::tables::keys::KeyBuilder;
 use crate::tables::meta::Meta;
 use crate::tables::tree::TreeTxn;
 
-/// The released name that log filters match.
-const LOG_TARGET: &str = "zeolite_store::head::recovery";
-
 /// Indexes the log's tail, logging and skipping corrupt records. A read-only store passes no
 /// `options`, and gets no NIP-77 accumulators, because it cannot track the writer's removals.
 pub(crate) fn rebuild_memtable(
@@ -37,14 +34,14 @@ pub(crate) fn rebuild_memtable(
     for entry in txn.log_after(tail_start(tables, meta))? {
         let (key, value) = entry?;
         let Ok(seq) = tables.log.seq_of(key) else {
-            tracing::warn!(target: LOG_TARGET, ?key, "the log has a key that is not a sequence number");
+            tracing::warn!(?key, "the log has a key that is not a sequence number");
             continue;
         };
         memtable.last_seq = memtable.last_seq.max(seq);
         match tables.read_event(seq, value) {
             Ok(stored) => chunk.push((seq, stored.event)),
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %seq, %error, "a record in the tail of the log is damaged");
+                tracing::warn!(%seq, %error, "a record in the tail of the log is damaged");
             }
         }
         if chunk.len() == RECOVERY_RUN_EVENTS {

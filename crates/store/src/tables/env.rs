@@ -183,6 +183,7 @@ pub(crate) fn open_env_to_read(dir: &Path) -> Result<Env, OpenError> {
 }
 
 /// Opens read-only without kernel read-ahead, for callers that do [their own](super::read_ahead).
+/// When memory is short, the kernel's would evict the pages that ours has requested.
 pub(crate) fn open_env_to_scan(dir: &Path) -> Result<Env, OpenError> {
     // Our file read-ahead only works on Linux, so keep the kernel's on other systems.
     if !cfg!(target_os = "linux") {
@@ -207,7 +208,7 @@ fn open_read_only(dir: &Path, flags: EnvFlags) -> Result<Env, OpenError> {
 
 /// Opens a store of any supported format read-only. Another process may be writing to it.
 pub(crate) fn open_readable(dir: &Path) -> Result<(Env, Tables), OpenError> {
-    existing_tables(dir, open_env_to_read(dir)?)
+    existing_tables(dir, open_env_to_scan(dir)?)
 }
 
 pub(crate) fn existing_tables(dir: &Path, env: Env) -> Result<(Env, Tables), OpenError> {
@@ -314,8 +315,7 @@ fn check_length(env: &Env, dir: &Path, flags: EnvFlags) -> Result<(), OpenError>
 }
 
 /// The LMDB flags for a writable store. Kernel read-ahead is disabled, because reading 128 kB
-/// around each random lookup thrashes once the store exceeds RAM. Commands that read sequentially
-/// open the store read-only, which leaves it enabled.
+/// around each random lookup thrashes once the store exceeds RAM.
 fn flags_of(durability: Durability) -> EnvFlags {
     let flags = match durability {
         Durability::Durable => EnvFlags::empty(),

@@ -29,6 +29,8 @@ pub(super) const FORMAT_CONVERTING: u32 = 0;
 pub(crate) const FORMAT: &str = "format";
 /// An empty marker that is present until a format conversion has rebuilt the index.
 pub(crate) const CONVERTING: &str = "converting";
+/// An empty marker that is present if the index lists every event that expires.
+pub(crate) const EXACT_EXPIRATIONS: &str = "exact_expirations";
 /// The secret SipHash key for index prefixes, 16 bytes.
 pub(crate) const HASH_KEY: &str = "hash_key";
 /// The seq up to which all events are indexed on disk, 8 bytes.
@@ -52,6 +54,7 @@ pub(super) fn create(
     txn: &mut RwTxn<'_>,
 ) -> Result<(), OpenError> {
     table.put(txn, FORMAT.as_bytes(), &FORMAT_VERSION.to_be_bytes())?;
+    table.put(txn, EXACT_EXPIRATIONS.as_bytes(), &[])?;
     let mut hash_key = [0; 16];
     getrandom::fill(&mut hash_key).map_err(OpenError::Random)?;
     table.put(txn, HASH_KEY.as_bytes(), &hash_key)?;

@@ -11,7 +11,7 @@
 //!
 //! Each window is requested in file order, and pages that lie close together share a request, so a
 //! sequential table gets large reads and a scattered one gets single pages. The window grows from
-//! 24 to 1,024 leaves as the scan goes on. Only a few milliseconds of disk time are in flight, so
+//! 24 to 512 leaves as the scan goes on. Only a few milliseconds of disk time are in flight, so
 //! that queries are not stuck behind them. All requests are hints, and a corrupt page is skipped.
 //!
 //! # Batch prefetch

@@ -7,6 +7,7 @@ use std::time::Instant;
 use zeolite_proto::{Event, EventId, Outcome, RemovalCause, Seq, Timestamp, Verified};
 
 use super::batch_builder::{BatchBuilder, IncomingEvent};
+use super::inexact_expirations::InexactExpirations;
 use super::tombstone_filter::TombstoneFilter;
 use super::tombstone_gc::TombstoneGc;
 use super::vanish_job::VanishJobs;
@@ -57,6 +58,8 @@ pub struct Admitter {
     deleted_versions: Vec<Tombstone>,
     /// Whether the last search for expired events stopped before its end.
     has_expired: bool,
+    /// `None` if the index lists every event that expires.
+    inexact: Option<InexactExpirations>,
     /// The latest rollback that the admitter has handled.
     pub(super) rollback: Rollback,
     /// See [`take_rollback`](Self::take_rollback).
@@ -73,6 +76,7 @@ impl Admitter {
             jobs: VanishJobs::new(&inner.keys, &memtable.vanishing),
             tombstones: TombstoneFilter::default(),
             gc: TombstoneGc::default(),
+            inexact: InexactExpirations::unless_finished(&inner),
             inner,
             last_seq: memtable.last_seq,
             next_number: 1,
@@ -204,6 +208,7 @@ impl Admitter {
         let deferred = std::mem::take(&mut self.deferred);
         let mut has_expired = false;
         let mut ended = Vec::new();
+        let mut inexact = self.inexact.take().filter(|it| !it.try_finish(&self.inner));
         let admitted = self.run(|draft, jobs, gc| {
             gc.work(draft, &unfinished)?;
             for arrival in deferred {
@@ -212,10 +217,16 @@ impl Admitter {
             }
             draft.reset_budget();
             has_expired = remove_expired(draft, now, max)?;
+            if let Some(Err(error)) = inexact.as_mut().map(|it| it.work(draft, now, max)) {
+                tracing::warn!(%error, "cannot search the log for expired events");
+                inexact = None;
+            }
             draft.reset_budget();
             jobs.work(draft)?;
             Ok(Vec::new())
-        })?;
+        });
+        self.inexact = inexact;
+        let admitted = admitted?;
         self.has_expired = has_expired;
         Ok(Admitted { ended, ..admitted })
     }
@@ -305,7 +316,7 @@ impl Admitter {
         if batch.is_empty() && expiry_cursor == self.inner.memtable.load().expiry_cursor {
             return Ok(());
         }
-        if batch.events.iter().any(|(_, event)| !event.has_signature()) {
+        if batch.events.iter().any(|(_, event)| event.view().is_restricted()) {
             self.inner.signed_through.stop_at(self.inner.memtable.load().last_seq);
         }
         let run = run.map(|run| MergedRun::prepare(&self.inner.memtable.load(), run));

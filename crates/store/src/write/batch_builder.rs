@@ -10,6 +10,7 @@ use zeolite_proto::{
 
 use super::decision::{Lookups, decide};
 use super::free_space::removal_cost_max;
+use super::inexact_expirations::MALFORMED_EXPIRATION;
 use super::tombstone_filter::TombstoneFilter;
 use crate::accumulators::{ItemKey, SumItem};
 use crate::archive::{ArchiveCause, ArchivePart};
@@ -122,7 +123,20 @@ impl<'a> BatchBuilder<'a> {
         let address = view.address();
         let is_own_vanish = self.snapshot.inner.own_urls.is_vanish_addressed_here(view);
         let may_be_stored = !is_new || self.by_id.contains_key(&view.id());
-        let is_stored = may_be_stored && self.find_id(&view.id())?.is_some();
+        let stored = if may_be_stored { self.find_id(&view.id())? } else { None };
+        let is_stored = stored.is_some();
+        // The author now publishes an event that was only kept for them.
+        if let Some((location, _)) = stored.filter(|(_, copy)| copy.is_unpublished())
+            && !view.is_unpublished()
+            && !view.is_expired(now)
+        {
+            if !self.has_space_for(view, is_own_vanish)? {
+                return Ok(Some(Outcome::Full));
+            }
+            self.remove_and_archive(location, RemovalCause::Replaced, None);
+            self.push(arrival.event.into_inner(), address);
+            return Ok(Some(Outcome::Stored));
+        }
         let mut replaced = None;
         let newest = |address: &Address| {
             let Some((location, event)) = self.find_address(address)? else { return Ok(None) };
@@ -130,6 +144,9 @@ impl<'a> BatchBuilder<'a> {
             Ok((!event.is_expired(now)).then(|| Version::of(event)))
         };
         let outcome = decide(view, address.as_ref(), is_stored, is_own_vanish, now, self, newest)?;
+        if outcome == Outcome::Stored && view.has_malformed_expiration() {
+            return Ok(Some(MALFORMED_EXPIRATION));
+        }
         // Deletions stay in effect after their author vanishes. So that arrival order doesn't
         // matter, apply a deletion request even if it is rejected because its author has vanished.
         let deletes = is_deletion && matches!(outcome, Outcome::Stored | Outcome::Vanished);

@@ -18,8 +18,8 @@ use crate::accumulators::table::SumsTable;
 use crate::archive;
 use crate::error::{CommitError, OpenError, ReadError};
 use crate::limits::{
-    ARCHIVE_WIPE_KEYS, COMMITS_PER_STALE_READER_CHECK, ENTRIES_PER_BLOCK, FLUSH_ALL_KEYS,
-    IDLE_MERGE_KEYS, IDLE_SWEEP_SLICE_BLOCKS, PAGE_BYTES, SWEEP_SLICE_BLOCKS,
+    ARCHIVE_WIPE_KEYS, ENTRIES_PER_BLOCK, FLUSH_ALL_KEYS, IDLE_MERGE_KEYS, IDLE_SWEEP_SLICE_BLOCKS,
+    PAGE_BYTES, STALE_READER_CHECK_INTERVAL, SWEEP_SLICE_BLOCKS,
 };
 use crate::memtable::batch::{Batch, PendingBatch, RemovedEvent};
 use crate::memtable::recovery::unfinished_vanishes;
@@ -42,7 +42,7 @@ pub struct Committer {
     /// The seq up to which all events are committed to the log.
     durable: Seq,
     next_number: u64,
-    commits: u64,
+    stale_readers_cleared_at: Instant,
     stored_bytes: StoredBytes,
     archived_events: u64,
     runs: DiskRuns,
@@ -105,7 +105,7 @@ impl Committer {
             indexed_through: meta.indexed_through,
             durable: inner.memtable.load().last_seq,
             next_number: 1,
-            commits: 0,
+            stale_readers_cleared_at: now,
             stored_bytes,
             archived_events,
             runs,
@@ -205,6 +205,7 @@ impl Committer {
         now: Instant,
     ) -> Result<bool, CommitError> {
         let inner = Arc::clone(&self.inner);
+        self.clear_stale_readers(now);
         self.slow_readers.wait(&inner);
         let mut txn = inner.env.write_txn()?;
         let mut state = CommitState {
@@ -269,16 +270,16 @@ impl Committer {
         self.durable = durable;
         self.stored_bytes = stored_bytes;
         self.publish(batches, state);
-        self.clear_stale_readers();
         Ok(true)
     }
 
-    /// Periodically frees the LMDB reader slots of dead processes.
-    fn clear_stale_readers(&mut self) {
-        self.commits += 1;
-        if self.commits.is_multiple_of(COMMITS_PER_STALE_READER_CHECK)
-            && let Err(error) = self.inner.env.clear_stale_readers()
-        {
+    /// Periodically frees the LMDB reader slots of dead processes, which prevent page reuse.
+    fn clear_stale_readers(&mut self, now: Instant) {
+        if now.duration_since(self.stale_readers_cleared_at) < STALE_READER_CHECK_INTERVAL {
+            return;
+        }
+        self.stale_readers_cleared_at = now;
+        if let Err(error) = self.inner.env.clear_stale_readers() {
             tracing::warn!(%error, "cannot clear stale LMDB reader slots");
         }
     }

@@ -39,6 +39,8 @@ impl Inner {
 
     /// Makes a no-op commit to test whether writes work again.
     fn test_write(&self) -> Result<(), OpenError> {
+        // A killed reader, such as a backup, may be what keeps the free pages from being reused.
+        self.env.clear_stale_readers()?;
         let mut txn = self.env.write_txn()?;
         let last_seq = Meta::read(&self.tables, &txn)?.last_seq;
         meta::put_seq(&self.tables, &mut txn, meta::LAST_SEQ, last_seq)?;

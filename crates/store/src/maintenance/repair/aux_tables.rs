@@ -17,7 +17,7 @@ use crate::maintenance::salvage::{LogSalvage, Source};
 use crate::options::Options;
 use crate::tables::data_file::{TreeRoot, WalkStep};
 use crate::tables::env::Env;
-use crate::tables::meta::{FORMAT, FORMAT_VERSION, HASH_KEY};
+use crate::tables::meta::{EXACT_EXPIRATIONS, FORMAT, FORMAT_VERSION, HASH_KEY};
 use crate::tables::page::Node;
 use crate::tables::removed::RemovedBlock;
 use crate::{Store, archive};
@@ -40,6 +40,11 @@ pub(super) fn copy_rows(
     let (env, tables) = (&store.0.env, &store.0.tables);
     if let Some(note) = source.meta_bytes(ACCESS_META_KEY) {
         store.set_access_note(&note).map_err(WriterError::from)?;
+    }
+    if source.meta_bytes(EXACT_EXPIRATIONS).is_none() {
+        let mut txn = env.write_txn().map_err(ReadError::from)?;
+        tables.meta.delete(&mut txn, EXACT_EXPIRATIONS.as_bytes()).map_err(ReadError::from)?;
+        txn.commit().map_err(ReadError::from)?;
     }
     // `deleted_address` uses keyed hashes, so its rows are useless without the hash key.
     if let Some(hash_key) = source.meta_entry::<16>(HASH_KEY) {

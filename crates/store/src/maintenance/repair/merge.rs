@@ -39,7 +39,6 @@ pub struct MergeReport {
 impl RepairSource {
     /// Merges this store into `target`, which `writer` writes to. `progress` receives the number of
     /// events read so far. After an error, the target has only a part of the source.
-    #[doc(hidden)]
     pub fn merge_into(
         &self,
         target: &Store,

@@ -12,7 +12,6 @@ use crate::tables::keys::KeyBuilder;
 use crate::tables::meta::{FORMAT_VERSION, HASH_KEY, LAST_SEQ, PRIVATE_KINDS, decode_kinds};
 
 /// Each getter returns `None` if the value is missing or unreadable.
-#[doc(hidden)]
 impl RepairSource {
     /// As [`Store::id`](crate::Store::id).
     pub fn id(&self) -> Option<[u8; 16]> {

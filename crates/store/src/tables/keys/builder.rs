@@ -131,7 +131,7 @@ impl KeyBuilder {
         let id = event.id();
         let author = event.pubkey();
         let kind = event.kind();
-        let expiration = event.expiration();
+        let expiration = event.exact_expiration();
         let of_kind = IndexKey::new(self.kind(kind), event.created_at(), &id, seq);
         out.push(IndexKey::of_id(&id, seq));
         if let Some(address) = event.address() {

@@ -72,13 +72,14 @@ impl TestStore {
 
     /// Advances the clock, and runs all due background work. Returns the number of writing commits.
     fn idle(&mut self, seconds: u64) -> u64 {
-        let before = self.committer.commits;
+        let commits = |store: &Store| store.0.env.info().last_txn_id as u64;
+        let before = commits(&self.store);
         self.now += Duration::from_secs(seconds);
         self.add(0, 0);
         while self.committer.has_more_to_do() {
             self.commit(&[]);
         }
-        self.committer.commits - before
+        commits(&self.store) - before
     }
 
     fn stale_entries<T: MemtableEntry>(&self) -> usize {
