@@ -7,11 +7,11 @@ use std::{fmt, mem};
 
 use futures_core::Stream;
 use parking_lot::Mutex;
-use zeolite_live::{Diff, SubscriberKey};
 use zeolite_proto::{Event, Filter};
 
 use crate::db::{Db, check_supported};
 use crate::error::Error;
+use crate::live::{Diff, SubscriberKey};
 use crate::subscriptions::{Signal, Source, Subscriptions};
 
 impl Db {

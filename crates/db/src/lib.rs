@@ -92,6 +92,7 @@ mod error;
 mod feed;
 mod inbox;
 mod limits;
+mod live;
 #[cfg(any(feature = "nostr-sdk", feature = "nostr-sdk-0-45"))]
 mod nostr_sdk;
 mod observer;
@@ -112,11 +113,11 @@ pub use error::Error;
 pub use feed::Feed;
 pub use getrandom::Error as RandomError;
 pub use heed::{Error as LmdbError, MdbError};
+pub use live::{Change, Diff, Edit};
 pub use observer::{Observer, ObserverStream};
 pub use options::Options;
 #[cfg(feature = "sync")]
 pub use sync::SyncHandle;
-pub use zeolite_live::{Change, Diff, Edit};
 #[cfg(feature = "sync")]
 pub use zeolite_mirror::{
     Cause, Collection, Counts, Finding, Inboxes, PersonReport, PersonState, Phase, Progress,

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures_core::Stream;
-use zeolite_live::{Change, SubscriberKey};
 use zeolite_proto::{Event, Filter};
 
 use crate::db::{Db, check_supported};
 use crate::error::Error;
+use crate::live::{Change, SubscriberKey};
 use crate::subscriptions::{Mailbox, Predicate, Subscriptions};
 
 impl Db {

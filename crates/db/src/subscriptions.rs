@@ -12,12 +12,12 @@ use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use zeolite_live::{Change, Feeds, Subscribers};
 use zeolite_proto::{Event, Filter};
 use zeolite_store::ReadError;
 
 use crate::error::Error;
 use crate::limits::OBSERVER_CHANGES_MAX;
+use crate::live::{Change, Feeds, Subscribers};
 
 /// The query interface through which feeds load their rows.
 pub(crate) trait Source {

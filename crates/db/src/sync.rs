@@ -99,8 +99,8 @@ impl Db {
     /// - At a relay that ignores `limit` and has 100 or more matches, a backdated event can take up
     ///   to an hour to arrive, or longer if the relay lacks NIP-77, because the live subscription
     ///   has to use `since` instead. `trouble` in its progress says so.
-    /// - A filter with `authors` also fetches those authors' deletions and requests to vanish. With
-    ///   any other filter, sync kind 5 as well, or deleted events will stay in the database.
+    /// - Deletions and requests to vanish take effect if the filter has `authors`, or if its `kinds`
+    ///   admit kind 5. Otherwise, deleted events stay in the database.
     ///
     /// [`Options::bytes_max`](crate::Options::bytes_max) does not evict the newest matches of a
     /// running sync: as many as its `limit`, or else 1,000. Together these may take half of

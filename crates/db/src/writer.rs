@@ -6,7 +6,6 @@ use std::sync::mpsc::Receiver;
 use std::time::Instant;
 
 use tokio::sync::watch;
-use zeolite_live::Change;
 use zeolite_proto::{Event, Filter, Outcome, RemovalCause, Seq, Timestamp};
 use zeolite_store::{
     Admitter, Committer, ReadError, Removal, WriteError, WriteObserver, WriterError, note_removal,
@@ -15,6 +14,7 @@ use zeolite_store::{
 use crate::error::Error;
 use crate::inbox::{Checked, Reply, WriterIn};
 use crate::limits::{BATCH_EVENTS, EXPIRY_PERIOD, SYNC_SHUTDOWN_MAX};
+use crate::live::Change;
 use crate::shared::Shared;
 
 /// Becomes an [`Error::Write`] for each caller that shares the write.

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
-use zeolite_db::{Change, Event, Filter, PubKey, RemovalCause};
-use zeolite_live::Feeds;
+use zeolite_db::{Event, Filter, PubKey, RemovalCause};
 use zeolite_proto::EventParser;
 use zeolite_testkit::{TestRng, canonical_id};
 
+use crate::live::change::Change;
+use crate::live::feeds::Feeds;
 use crate::{median, time};
 
 struct Counting;

@@ -6,6 +6,15 @@
 mod database;
 mod in_memory;
 
+/// The database's private module, so that it can be timed without a store.
+#[path = "../../src/live"]
+#[allow(dead_code, unreachable_pub, unused_imports, reason = "the benchmark uses only a part")]
+mod live {
+    pub(crate) mod change;
+    pub(crate) mod feeds;
+    mod subscribers;
+}
+
 use std::time::{Duration, Instant};
 
 fn main() {

@@ -101,7 +101,8 @@ impl LocalStore for Local {
 
     fn records(&self) -> Option<Records> {
         let Shared { store, options, .. } = &*self.0;
-        let rules = options.bytes_max.map(|bytes_max| format!("{bytes_max} {:?}", options.keep));
+        let keep: Vec<_> = options.keep.iter().map(Filter::to_string).collect();
+        let rules = options.bytes_max.map(|bytes_max| format!("{bytes_max} {}", keep.join(" ")));
         Some(Records::new(store.clone(), rules.as_deref().unwrap_or_default(), rules.is_some()))
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 use zeolite_client::{
-    Action, Asker, Client, Ending, NextStep, Refusal, Refused, RejectedRequest, Reply,
+    Action, Client, Ending, NextStep, Refusal, Refused, RejectedRequest, Reply, Requester,
 };
 use zeolite_mirror::{Connection, Input};
 use zeolite_proto::{Event, Filter, FromRelay, Timestamp};
@@ -147,7 +147,7 @@ impl Query<'_> {
     /// Sends one `REQ`. Returns `None` if it stops early at `limit`, which some relays ignore.
     async fn request_once(&mut self, chunk: &Filter) -> Result<Option<Ending>, Failure> {
         self.client.flush_closes();
-        let request = self.client.ask(Asker::Paging, slice::from_ref(chunk));
+        let request = self.client.ask(Requester::Paging, slice::from_ref(chunk));
         let late_at = self.client.now() + self.client.timeout();
         let mut repeat_at =
             (self.client.now() < SYNC_RESEND_AFTER).then(|| self.client.now() + SYNC_RESEND_AFTER);

@@ -4,8 +4,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use tokio::time::timeout;
-use zeolite_db::{Change, Error, Filter, RemovalCause};
-use zeolite_live::Feeds;
+use zeolite_db::{Change, Error, Filter};
 use zeolite_testkit::{Factory, PATIENCE};
 
 use crate::{deletion, insert, notes, open, open_at, times};
@@ -138,23 +137,4 @@ async fn panic_in_callback_leaves_nobody_waiting() {
     assert!(matches!(db.insert(notes(0..1)[0].to_string()), Err(Error::Closed)));
     assert_eq!(observer.next().await.unwrap(), None);
     assert!(matches!(db.expire(), Err(Error::Closed)));
-}
-
-#[test]
-fn feed_recovers_from_failed_refill_and_undone_write() {
-    let (_dir, db) = open();
-    let (mut feeds, query) = (Feeds::default(), |filter: &Filter| db.query(filter));
-    insert(&db, &notes(0..5));
-    let key = feeds.open([Filter::new().limit(2)].into(), (), query).unwrap();
-    db.remove(Filter::new().limit(1)).unwrap();
-    let change = Change::Removed { event: feeds.rows(key).remove(0), cause: RemovalCause::Evicted };
-    assert_eq!(feeds.apply(&[change], |_| Err("disk"), |()| {}), Err("disk"));
-    assert_eq!(times(&feeds.rows(key)), [3]);
-    feeds.apply(&[], query, |()| {}).unwrap();
-    assert_eq!(times(&feeds.rows(key)), [3, 2]);
-
-    db.remove(Filter::new().limit(1)).unwrap();
-    feeds.invalidate();
-    feeds.apply(&[], query, |()| {}).unwrap();
-    assert_eq!(times(&feeds.rows(key)), [2, 1]);
 }

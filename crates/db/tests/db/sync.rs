@@ -63,6 +63,24 @@ fn filters_and_syncs_of_one_url_share_connections() {
 }
 
 #[test]
+fn deletions_take_effect_although_they_fail_the_filter() {
+    let (_runtime, _relay, url) = relay();
+    let (_dir, db) = open();
+    let filter = Filter::new().until(Timestamp(102));
+    let sync = db.sync(&url, &filter).unwrap();
+    eventually("the sync is live", || sync.is_live());
+    let mut client = WsClient::connect(&url);
+    client.publish_all(&[deletion(&notes(150..151)), deletion(&notes(102..103))]);
+    eventually("a live deletion holds", || times(&db.query(&filter).unwrap()) == [101, 100]);
+
+    drop(sync);
+    client.publish(&deletion(&notes(101..102)));
+    let _sync = db.sync(&url, &filter).unwrap();
+    eventually("a missed deletion holds", || times(&db.query(&filter).unwrap()) == [100]);
+    assert_eq!(db.count(Filter::new().kinds([5])).unwrap(), 2);
+}
+
+#[test]
 fn event_that_several_relays_offer_is_downloaded_once() {
     let relays = [relay(), relay(), relay()];
     let (_dir, db) = open();

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use zeolite_proto::{Event, Filter, Timestamp};
 
-use crate::change::{Change, feed_order};
-use crate::subscribers::{SubscriberKey, Subscribers};
+use super::change::{Change, feed_order};
+use super::subscribers::{SubscriberKey, Subscribers};
 
 /// All open feeds of a store, each with caller-defined data of type `T`.
 ///
 /// Methods read the store through `query`, which returns the matches of a filter up to its limit,
 /// newest first and then lowest id first. The store may be ahead of the applied changes, because
 /// applying a change is idempotent. A feed can therefore be opened during a write.
-pub struct Feeds<T> {
+pub(crate) struct Feeds<T> {
     feeds: Subscribers<FeedState<T>>,
     /// Feeds that have changed and are not yet refilled and reported.
     changed: Vec<SubscriberKey>,
@@ -33,7 +33,7 @@ impl<T> Default for Feeds<T> {
 }
 
 impl<T> Feeds<T> {
-    pub fn open<E>(
+    pub(crate) fn open<E>(
         &mut self,
         filters: Arc<[Filter]>,
         value: T,
@@ -45,13 +45,13 @@ impl<T> Feeds<T> {
         Ok(self.feeds.insert(filters, feed))
     }
 
-    pub fn close(&mut self, key: SubscriberKey) -> T {
+    pub(crate) fn close(&mut self, key: SubscriberKey) -> T {
         self.changed.retain(|other| *other != key);
         self.feeds.remove(key).value
     }
 
     /// The union of the filters' rows, each event once.
-    pub fn rows(&self, key: SubscriberKey) -> Vec<Event> {
+    pub(crate) fn rows(&self, key: SubscriberKey) -> Vec<Event> {
         let windows = &self.feeds.get(key).windows;
         let rows = windows.iter().flat_map(|window| &window.rows);
         let mut rows: Vec<_> = rows.map(|(_, event)| event.clone()).collect();
@@ -62,13 +62,13 @@ impl<T> Feeds<T> {
         rows
     }
 
-    pub fn values(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
         self.feeds.values().map(|feed| &feed.value)
     }
 
     /// Applies a write's changes, refills feeds that lost rows, and calls `report` once per feed
     /// that may have changed. If a refill query fails, the next call retries it.
-    pub fn apply<E>(
+    pub(crate) fn apply<E>(
         &mut self,
         changes: &[Change],
         query: impl Fn(&Filter) -> Result<Vec<Event>, E>,
@@ -97,7 +97,7 @@ impl<T> Feeds<T> {
     }
 
     /// Makes the next [`Self::apply`] requery every feed. Call this after the store rolls back.
-    pub fn invalidate(&mut self) {
+    pub(crate) fn invalidate(&mut self) {
         self.changed.clear();
         for (key, feed) in self.feeds.iter_mut() {
             for window in &mut feed.windows {
@@ -195,5 +195,43 @@ impl ResultWindow {
         self.rows.extend(found.into_iter().map(|event| (event.created_at(), event)));
         self.is_complete = self.rows.len() < self.limit;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::{EventParser, RemovalCause};
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    /// Queries a store that holds one note for each second up to `newest`.
+    fn store_up_to(newest: u64) -> impl Fn(&Filter) -> Result<Vec<Event>, &'static str> {
+        move |filter| {
+            let note = |time| Factory::unsigned(1).note(0, time, "").to_string();
+            let notes =
+                (0..=newest).rev().map(|time| EventParser::new().parse(&note(time)).unwrap());
+            let matches = notes.filter(|note| filter.matches(note.view()));
+            Ok(matches.take(filter.limit.unwrap() as usize).collect())
+        }
+    }
+
+    #[test]
+    fn feed_recovers_from_failed_refill_and_undone_write() {
+        let mut feeds = Feeds::default();
+        let key = feeds.open([Filter::new().limit(2)].into(), (), store_up_to(4)).unwrap();
+        let times = |feeds: &Feeds<()>| -> Vec<u64> {
+            feeds.rows(key).iter().map(|row| row.created_at().0).collect()
+        };
+        let event = feeds.rows(key).remove(0);
+        let change = Change::Removed { event, cause: RemovalCause::Evicted };
+        assert_eq!(feeds.apply(&[change], |_| Err("disk"), |()| {}), Err("disk"));
+        assert_eq!(times(&feeds), [3]);
+        feeds.apply(&[], store_up_to(3), |()| {}).unwrap();
+        assert_eq!(times(&feeds), [3, 2]);
+
+        feeds.invalidate();
+        feeds.apply(&[], store_up_to(2), |()| {}).unwrap();
+        assert_eq!(times(&feeds), [2, 1]);
     }
 }

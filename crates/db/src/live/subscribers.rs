@@ -16,10 +16,10 @@ const BUCKETS: usize = 1024;
 
 /// Identifies a subscriber. The key may be reused after the subscriber is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SubscriberKey(usize);
+pub(crate) struct SubscriberKey(usize);
 
 /// Subscribers of type `T`, indexed by their filters. Methods panic if given a removed key.
-pub struct Subscribers<T> {
+pub(crate) struct Subscribers<T> {
     entries: Slab<Entry<T>>,
     index: FilterIndex<usize>,
     authors: AuthorIndex,
@@ -44,7 +44,7 @@ impl<T> Default for Subscribers<T> {
 }
 
 impl<T> Subscribers<T> {
-    pub fn insert(&mut self, filters: Arc<[Filter]>, value: T) -> SubscriberKey {
+    pub(crate) fn insert(&mut self, filters: Arc<[Filter]>, value: T) -> SubscriberKey {
         let key = self.entries.vacant_key();
         for author in filters.iter().flat_map(large_author_list) {
             self.authors.insert(author, key);
@@ -54,7 +54,7 @@ impl<T> Subscribers<T> {
         SubscriberKey(self.entries.insert(Entry { filters, handle, value }))
     }
 
-    pub fn remove(&mut self, SubscriberKey(key): SubscriberKey) -> T {
+    pub(crate) fn remove(&mut self, SubscriberKey(key): SubscriberKey) -> T {
         let Entry { filters, handle, value } = self.entries.remove(key);
         for author in filters.iter().flat_map(large_author_list) {
             self.authors.remove(author, key);
@@ -63,7 +63,7 @@ impl<T> Subscribers<T> {
         value
     }
 
-    pub fn get(&self, key: SubscriberKey) -> &T {
+    pub(crate) fn get(&self, key: SubscriberKey) -> &T {
         &self.entries[key.0].value
     }
 
@@ -72,7 +72,7 @@ impl<T> Subscribers<T> {
         (&entry.filters, &mut entry.value)
     }
 
-    pub fn values(&self) -> impl Iterator<Item = &T> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
         self.entries.iter().map(|(_, entry)| &entry.value)
     }
 
@@ -81,7 +81,11 @@ impl<T> Subscribers<T> {
     }
 
     /// Calls `found(key, subscriber, filter_index)` for each filter that matches `event`.
-    pub fn matching(&mut self, event: &Event, mut found: impl FnMut(SubscriberKey, &mut T, usize)) {
+    pub(crate) fn matching(
+        &mut self,
+        event: &Event,
+        mut found: impl FnMut(SubscriberKey, &mut T, usize),
+    ) {
         let view = event.view();
         self.candidates.extend(self.authors.get(&view.pubkey()));
         self.index.candidates(&view, |key| self.candidates.push(*key));
