@@ -31,13 +31,13 @@ const ALREADY_RUNNING_PATTERNS: [&str; 5] =
 
 /// Checks that the executable in `command` exists and can be run, without running it. A command
 /// that starts with shell syntax can't be checked, and always passes.
-pub fn check_command(command: &str) -> Result<(), String> {
+fn check_command(command: &str) -> Result<(), String> {
     let Some(executable) = executable_of(command) else { return Ok(()) };
     let check = if executable.contains('/') { check_file } else { check_in_path };
     as_invoking_user(|| check(executable))
 }
 
-/// Like [`check_command`], but also runs the plugin briefly with no input. Fails if the plugin
+/// Checks that the program exists, and runs the plugin briefly with no input. Fails if the plugin
 /// exits, unless its stderr indicates a conflict with an instance that is already running.
 pub fn try_command(command: &str) -> Result<(), String> {
     check_command(command)?;

@@ -1,17 +1,21 @@
 //! Runs write policy plugins (`policy.plugin`, `down_plugin`, `up_plugin`) as child processes.
-//! Internal to the relay and mirror. The sans-IO protocol and restart logic is in `zeolite_policy`.
+//! Internal to the relay and mirror. The sans-IO protocol and restart logic is in `state`.
 
-#![doc(hidden)]
 #![forbid(unsafe_code)]
 
 mod check;
 mod child;
 mod process;
 mod runner;
+mod state;
 
-pub use check::{check_command, try_command};
+pub use check::try_command;
 pub use process::{Process, close_descriptors_on_exec};
 pub use runner::{Decision, Runner};
+pub use state::{
+    PluginEffect, PluginFault, PluginSource, PluginState, PluginVerdict, push_question,
+    push_stored_question, push_stream_question,
+};
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
@@ -23,11 +27,6 @@ const SHELL: &str = "/bin/sh";
 
 /// Minimum interval between checks of the plugin file's modification time.
 const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Rate limit for logging invalid plugin output: 100 lines of 300 bytes, or 30 kB, per minute.
-const LOGGED_LINES_MAX: u32 = 100;
-const LOGGED_BYTES_MAX: usize = 300;
-const LOG_PERIOD: Duration = Duration::from_secs(60);
 
 /// Watches the plugin's file so that an edit restarts it. Only for a command that is a bare path.
 pub struct ProgramFile {
@@ -70,25 +69,4 @@ fn modification_time(path: &Path) -> Option<SystemTime> {
 /// Plugins run as that user, since a command may need any of that user's files.
 fn as_invoking_user<T>(action: impl FnOnce() -> T) -> T {
     at_named_path(Path::new("/"), action)
-}
-
-/// A rate-limited logger for invalid output lines, since a plugin may print one for every event.
-#[derive(Default)]
-pub struct SkippedLines {
-    period_start: Option<Instant>,
-    logged: u32,
-}
-
-impl SkippedLines {
-    pub fn log(&mut self, line: &[u8]) {
-        if self.period_start.is_none_or(|start| start.elapsed() >= LOG_PERIOD) {
-            *self = Self { period_start: Some(Instant::now()), logged: 0 };
-        }
-        if self.logged < LOGGED_LINES_MAX {
-            self.logged += 1;
-            let line = String::from_utf8_lossy(&line[..line.len().min(LOGGED_BYTES_MAX)]);
-            let what = "the write policy plugin wrote a line that is not a valid response";
-            tracing::warn!(line = ?line.trim_end(), "{what}");
-        }
-    }
 }

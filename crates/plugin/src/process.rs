@@ -6,6 +6,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::process::{
     Pid, Signal, WaitOptions, kill_process_group, test_kill_process_group, waitpgid,
 };
@@ -81,7 +83,7 @@ impl Process {
         }
     }
 
-    /// Sends SIGTERM without blocking. Processes still running after [`GRACE_PERIOD`] get SIGKILL.
+    /// Sends SIGTERM without blocking. Processes still running after `GRACE_PERIOD` get SIGKILL.
     pub fn terminate(&mut self) {
         if matches!(self.shutdown, Shutdown::Started(_)) {
             return;
@@ -114,7 +116,7 @@ fn wait_or_kill(group: Pid) {
     }
 }
 
-/// Returns false if a process in the group is still running after [`GRACE_PERIOD`].
+/// Returns false if a process in the group is still running after `GRACE_PERIOD`.
 fn wait_for_exit(group: Pid) -> bool {
     let start = Instant::now();
     loop {
@@ -136,18 +138,7 @@ fn is_running(group: Pid) -> bool {
 /// container. This check needs Linux's `/proc`, and returns false elsewhere.
 fn has_only_zombies(group: Pid) -> bool {
     let Ok(processes) = fs::read_dir("/proc") else { return false };
-    let group = group.as_raw_nonzero().to_string();
-    let mut has_zombies = false;
-    for process in processes.flatten() {
-        let stat = fs::read_to_string(process.path().join("stat")).unwrap_or_default();
-        // The format is `pid (comm) state ppid pgrp ...`; see `man proc_pid_stat`.
-        let Some((_, fields)) = stat.rsplit_once(") ") else { continue };
-        if fields.split(' ').nth(2) == Some(&group) {
-            if !fields.starts_with('Z') {
-                return false;
-            }
-            has_zombies = true;
-        }
-    }
-    has_zombies
+    let stats = processes.flatten().filter_map(|it| Stat::from_file(it.path().join("stat")).ok());
+    let mut members = stats.filter(|stat| stat.pgrp == group.as_raw_nonzero().get()).peekable();
+    members.peek().is_some() && members.all(|stat| stat.state == 'Z')
 }

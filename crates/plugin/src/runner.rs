@@ -3,11 +3,16 @@
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, RecvError, Sender, bounded};
-use zeolite_policy::{PluginEffect, PluginFault, PluginState, Rules, Ruling};
-use zeolite_proto::EventId;
+use zeolite_policy::Rules;
+use zeolite_proto::{EventId, LogThrottle};
 
 use crate::child::{Child, ChildOutput};
-use crate::{Process, ProgramFile, SkippedLines};
+use crate::{PluginEffect, PluginFault, PluginState, PluginVerdict, Process, ProgramFile};
+
+/// Rate limit for logging invalid plugin output: 100 lines of 300 bytes, or 30 kB, per minute.
+const LOGGED_LINES_MAX: u32 = 100;
+const LOGGED_BYTES_MAX: usize = 300;
+const LOG_PERIOD: Duration = Duration::from_secs(60);
 
 /// Capacity of the response channel, about 100 kB. Further output backs up in the pipe.
 const RESPONSE_QUEUE_MAX: usize = 1_024;
@@ -19,7 +24,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[non_exhaustive]
 pub struct Decision {
     pub token: u64,
-    pub ruling: Ruling,
+    pub ruling: PluginVerdict,
     /// The plugin's response, if it has rejected the event.
     pub response: Vec<u8>,
     /// The plugin failure, if any, that forced a verdict without the plugin's response.
@@ -37,7 +42,7 @@ pub struct Runner {
     terminated: Option<Process>,
     generation: u64,
     file: Option<ProgramFile>,
-    skipped: SkippedLines,
+    skipped: LogThrottle,
     start: Instant,
     from_child: (Sender<ChildOutput>, Receiver<ChildOutput>),
     decisions: Vec<Decision>,
@@ -60,7 +65,7 @@ impl Runner {
             terminated: None,
             generation: 0,
             file: ProgramFile::of(command),
-            skipped: SkippedLines::default(),
+            skipped: LogThrottle::new(LOGGED_LINES_MAX, LOG_PERIOD),
             start: Instant::now(),
             from_child: bounded(RESPONSE_QUEUE_MAX),
             decisions: Vec::new(),
@@ -161,7 +166,7 @@ impl Runner {
                 }
                 PluginEffect::Ruled { token, ruling } => {
                     let response =
-                        if ruling == Ruling::Accept { Vec::new() } else { line.to_vec() };
+                        if ruling == PluginVerdict::Accept { Vec::new() } else { line.to_vec() };
                     self.decisions.push(Decision {
                         token,
                         ruling,
@@ -205,7 +210,7 @@ impl Runner {
         };
         self.failure = Some(why);
         if fault == PluginFault::Garbage {
-            self.skipped.log(line);
+            log_skipped(&mut self.skipped, line);
         } else {
             tracing::warn!(command = self.command, "the write policy plugin {why}");
         }
@@ -219,5 +224,14 @@ impl Runner {
             );
             self.state.reload(self.start.elapsed());
         }
+    }
+}
+
+/// Logs an invalid output line. A plugin may print one for every event.
+fn log_skipped(throttle: &mut LogThrottle, line: &[u8]) {
+    if throttle.allows((), Instant::now()) {
+        let line = String::from_utf8_lossy(&line[..line.len().min(LOGGED_BYTES_MAX)]);
+        let what = "the write policy plugin wrote a line that is not a valid response";
+        tracing::warn!(line = ?line.trim_end(), "{what}");
     }
 }

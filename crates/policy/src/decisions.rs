@@ -6,13 +6,16 @@
 
 mod roles;
 
-use crate::management::{EVENT_METHODS, FollowUp, MethodCall};
+use crate::management::{FollowUp, MethodCall};
 use crate::moderation::{Decision, Moderation, Reasons};
+
+/// Methods whose decisions an earlier release stores and replicates without applying them.
+const NEWER_METHODS: [&str; 4] = ["unbanevent", "unallowevent", "unallowkind", "undisallowkind"];
 
 impl Moderation {
     /// Records an admin request that this node has executed. Returns `None` if it is read-only.
     pub fn record(&mut self, body: &[u8], now_ms: u64) -> Option<Decision> {
-        let mut decision = MethodCall::parse(body).ok()?.to_decision()?;
+        let mut decision = MethodCall::parse(body).ok()?.keeping_reason(self).to_decision()?;
         // Timestamp it after the decisions it must override, even if another node's clock is ahead.
         let mut newest_ms = self.decisions_about(&decision.subject).pop().map(|it| it.at_ms);
         if decision.concerns_roles() {
@@ -65,17 +68,17 @@ impl Moderation {
                 self.insert_if_newer(&Decision { subject, at_ms: 0, method: method.into(), text });
             }
         }
-        self.apply_event_methods();
+        self.apply_newer_methods();
         self.record_existing_roles();
         self.compute_roles();
     }
 
-    /// Releases before 0.2.0 store `unbanevent` and `unallowevent` without applying them. After an
-    /// upgrade, [`Self::merge`] would skip those decisions as already known.
-    fn apply_event_methods(&mut self) {
+    /// After an upgrade, [`Self::merge`] would skip the decisions of [`NEWER_METHODS`] as already
+    /// known.
+    fn apply_newer_methods(&mut self) {
         let mut subjects = Vec::new();
         for decision in &self.decisions {
-            if EVENT_METHODS.iter().any(|method| method.name == decision.method) {
+            if NEWER_METHODS.contains(&decision.method.as_str()) {
                 subjects.push(decision.subject.clone());
             }
         }
@@ -138,19 +141,14 @@ mod tests {
         json!({ "method": method.name, "params": [first, reason] }).to_string().into()
     }
 
-    fn methods_without_roles() -> Vec<&'static Method> {
-        METHODS.iter().chain(&EVENT_METHODS).collect()
-    }
-
     fn random_request(rng: &mut TestRng) -> Vec<u8> {
-        let methods = methods_without_roles();
-        let method = methods[rng.random_range(0..methods.len())];
+        let method = &METHODS[rng.random_range(0..METHODS.len())];
         let nth = rng.random_range(0..2);
         request(method, nth, &rng.random::<u8>().to_string())
     }
 
     /// Every method, and whether it is replicated to the other cluster nodes.
-    const IS_REPLICATED: [(&str, bool); 27] = [
+    const IS_REPLICATED: [(&str, bool); 29] = [
         ("supportedmethods", false),
         ("banpubkey", true),
         ("unbanpubkey", true),
@@ -162,11 +160,16 @@ mod tests {
         ("allowevent", true),
         ("banevent", true),
         ("listbannedevents", false),
+        ("unbanevent", true),
+        ("unallowevent", true),
+        ("listallowedevents", false),
         ("changerelayname", true),
         ("changerelaydescription", true),
         ("changerelayicon", true),
         ("allowkind", true),
         ("disallowkind", true),
+        ("unallowkind", true),
+        ("undisallowkind", true),
         ("listallowedkinds", false),
         ("listdisallowedkinds", false),
         ("blockip", true),
@@ -175,17 +178,13 @@ mod tests {
         ("listtopauthors", false),
         ("listtopclients", false),
         ("listmembers", false),
-        ("unbanevent", true),
-        ("unallowevent", true),
-        ("listallowedevents", false),
     ];
 
     #[test]
     fn only_mutating_methods_are_replicated() {
-        let methods = methods_without_roles();
-        let names: Vec<_> = methods.iter().map(|method| method.name).collect();
+        let names: Vec<_> = METHODS.iter().map(|method| method.name).collect();
         assert_eq!(names, IS_REPLICATED.map(|(name, _)| name));
-        for (method, (name, is_replicated)) in methods.into_iter().zip(IS_REPLICATED) {
+        for (method, (name, is_replicated)) in METHODS.iter().zip(IS_REPLICATED) {
             let request = request(method, 1, "a reason");
             let mut here = Moderation::default();
             manage(&mut here, &request).unwrap();
@@ -198,11 +197,45 @@ mod tests {
     }
 
     #[test]
+    fn request_without_a_reason_keeps_the_known_one_on_every_node() {
+        for name in ["banpubkey", "allowpubkey", "banevent", "allowevent", "blockip"] {
+            let method = METHODS.iter().find(|method| method.name == name).unwrap();
+            let (mut here, mut there) = (Moderation::default(), Moderation::default());
+            for (given, expected) in [("spam", "spam"), ("", "spam"), ("bot", "bot")] {
+                let request = request(method, 1, given);
+                manage(&mut here, &request).unwrap();
+                let decision = here.record(&request, 1).unwrap();
+                assert_eq!(decision.text, expected, "{name}");
+                there.merge(&[decision]);
+                assert_eq!(here, there, "{name}");
+            }
+        }
+    }
+
+    #[test]
     fn decision_of_an_unknown_method_is_kept_and_has_no_effect() {
         let decision = Decision { method: "banword".into(), ..Decision::default() };
         let mut state = Moderation::default();
         assert_eq!(state.merge(std::slice::from_ref(&decision)), []);
         assert!(state.decisions.contains(&decision));
+    }
+
+    #[test]
+    fn kind_decisions_that_an_earlier_release_only_stored_are_applied() {
+        let decision = |kind: u16, at_ms: u64, method: &str| json!({ "subject": kind.to_string(), "at_ms": at_ms, "method": method, "text": "" });
+        let file = json!({
+            "allowed_kinds": [1],
+            "disallowed_kinds": [7],
+            "decisions": [
+                decision(1, 1, "allowkind"),
+                decision(1, 2, "unallowkind"),
+                decision(7, 1, "disallowkind"),
+                decision(7, 2, "undisallowkind"),
+            ],
+        });
+        let mut state = Moderation::from_json(&file.to_string()).unwrap();
+        state.record_existing();
+        assert!(state.allowed_kinds.is_empty() && state.disallowed_kinds.is_empty());
     }
 
     #[test]

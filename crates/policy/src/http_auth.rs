@@ -1,7 +1,7 @@
 //! Authorisation of HTTP requests by a signed event (NIP-98).
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
 use sha2::{Digest, Sha256};
 use zeolite_proto::{
     Event, EventParser, EventRef, Kind, TagStr, Timestamp, relay_url_without_query,
@@ -52,7 +52,8 @@ fn decode(header: Option<&str>) -> Result<Event, &'static str> {
     let token = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Nostr"));
     let (_, token) =
         token.ok_or("an Authorization header \"Nostr <base64 of an event>\" is needed (NIP-98)")?;
-    let json = STANDARD.decode(token.trim()).ok().and_then(|json| String::from_utf8(json).ok());
+    let json = STANDARD_PAD_INDIFFERENT.decode(token.trim()).ok();
+    let json = json.and_then(|json| String::from_utf8(json).ok());
     let event = json.and_then(|json| EventParser::new().parse(&json).ok());
     event.ok_or("the authorisation is not an event in base64")
 }
@@ -66,6 +67,7 @@ fn is_for_url(event: EventRef<'_>, own_urls: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
     use serde_json::{Value, json};
     use zeolite_testkit::Factory;
 
@@ -83,6 +85,16 @@ mod tests {
     fn header(kind: u16, at: u64, tags: &Value) -> String {
         let event = Factory::unsigned(1).draft(0).at(at).kind(kind).tags(tags.clone()).json();
         format!("Nostr {}", STANDARD.encode(event))
+    }
+
+    #[test]
+    fn token_is_accepted_with_and_without_padding() {
+        for content in ["", "a", "ab"] {
+            let event = Factory::unsigned(1).draft(0).kind(27_235).content(content).json();
+            for token in [STANDARD.encode(&event), STANDARD_NO_PAD.encode(&event)] {
+                assert!(decode(Some(&format!("Nostr {token}"))).is_ok(), "{token}");
+            }
+        }
     }
 
     /// Tests each NIP-98 check in isolation. The last column is part of the expected error.

@@ -23,14 +23,12 @@ mod member_attribution;
 mod members;
 mod moderation;
 mod network;
-mod plugin;
 mod rate_limits;
 mod reposts;
 mod retention;
 mod roles;
 mod rules;
 mod settings;
-#[doc(hidden)]
 pub mod user_data;
 
 pub use conversations::Conversations;
@@ -38,22 +36,18 @@ pub use guests::{Guest, Guests};
 pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;
 pub use management::{
-    FollowUp, METHODS, Method, check_param_count, check_params, encode_params, encode_requests,
-    manage, methods,
+    FollowUp, Method, check_param_count, check_params, encode_params, encode_requests, entry_field,
+    manage, may_be_entry, methods,
 };
 pub use member_attribution::{Protocol, has_own_key};
 pub use members::Follows;
 pub use moderation::{Decision, Moderation};
 pub use network::Network;
-pub use plugin::{
-    PluginEffect, PluginFault, PluginSource, PluginState, Ruling, push_question,
-    push_stored_question, push_stream_question,
-};
 pub use rate_limits::{
     RECONCILE_COST, TokenBucket, client_group, count_cost, query_cost, ranges_cost,
 };
 pub use reposts::REPOST_KINDS;
-pub use retention::{Fate, KindRange, Retention, RetentionRule, SizePlan, SizeStep};
+pub use retention::{KindRange, Retention, RetentionClass, RetentionRule};
 pub use roles::{Role, Roles};
 pub use rules::Policy;
 pub use settings::{FailMode, KindRule, Rules};

@@ -1,7 +1,5 @@
 //! This crate's hard-coded limits, and how they were derived.
 
-use std::time::Duration;
-
 /// Maximum clock skew of an HTTP authorisation's `created_at`, in either direction (NIP-98 suggests
 /// 60 seconds).
 pub const HTTP_AUTH_AGE_S_MAX: u64 = 60;
@@ -9,17 +7,6 @@ pub const HTTP_AUTH_AGE_S_MAX: u64 = 60;
 /// An administrator's reason is truncated to this size, so that a list of 100,000 banned keys takes
 /// at most 30 MB.
 pub(crate) const REASON_BYTES_MAX: usize = 256;
-
-/// A plugin's rejection message is truncated to this size before it is sent to the client.
-pub(crate) const PLUGIN_MESSAGE_BYTES_MAX: usize = 512;
-
-/// How long a restarted plugin must run to count as healthy, if it exited with no request pending.
-/// An interpreter exits sooner than this on a syntax error or a missing module.
-pub(crate) const PLUGIN_PROBATION_AFTER_EXIT: Duration = Duration::from_secs(1);
-
-/// How long a restarted plugin must run to count as healthy, if it failed to respond. We can't wait
-/// for a response as proof, because a load balancer sends no events to an unhealthy relay.
-pub(crate) const PLUGIN_PROBATION_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 /// How long an event counts as new. New events are never rejected by the eviction watermark, and
 /// are evicted in arrival order. An hour allows for clock skew and delayed sends.

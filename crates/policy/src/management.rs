@@ -1,6 +1,5 @@
 //! Management of a running relay (NIP-86): its methods, and what each does to [`Moderation`].
 
-mod events;
 mod extra_params;
 mod roles;
 
@@ -10,8 +9,9 @@ use zeolite_proto::{EventId, PubKey};
 use zeolite_settings::read::{self, ValueError};
 use zeolite_settings::secrets::{SECRET_KEY, has_secret, hide_possible_secrets, hide_secrets};
 
-pub(crate) use self::events::EVENT_METHODS;
-pub use self::extra_params::{check_param_count, check_params, encode_requests};
+pub use self::extra_params::{
+    check_param_count, check_params, encode_requests, entry_field, may_be_entry,
+};
 use self::roles::{FIRST_NUMERIC_PARAM, ROLE_METHODS, parse_integer};
 use crate::limits::REASON_BYTES_MAX;
 use crate::moderation::{Decision, Moderation, Reasons, is_image_url};
@@ -95,12 +95,11 @@ const fn method(
 
 /// Every method that [`manage`] supports.
 pub fn methods() -> impl Iterator<Item = &'static Method> {
-    let (up_to_events, rest) = METHODS.split_at(events::METHOD_LIST_POSITION);
-    up_to_events.iter().chain(&EVENT_METHODS).chain(rest).chain(&ROLE_METHODS)
+    METHODS.iter().chain(&ROLE_METHODS)
 }
 
-/// The [`methods`] except `unbanevent`, `unallowevent`, `listallowedevents` and those for roles.
-pub static METHODS: [Method; 24] = [
+/// The [`methods`] except those for roles.
+pub(crate) static METHODS: &[Method] = &[
     method("supportedmethods", "", "lists the supported methods", Local(None), |_, params| {
         let names = methods().map(|method| method.name);
         Ok(Answer(names.filter(|name| *name != params.method).collect()))
@@ -200,6 +199,33 @@ pub static METHODS: [Method; 24] = [
         Ok(list("id", &state.banned_events))
     }),
     method(
+        "unbanevent",
+        "ID [REASON]",
+        "lifts an event's ban without allowing it",
+        Replicated(Id),
+        |state, params| {
+            state.banned_events.remove(&params.event()?);
+            Ok(Done)
+        },
+    ),
+    method(
+        "unallowevent",
+        "ID [REASON]",
+        "undoes allowevent without banning the event",
+        Replicated(Id),
+        |state, params| {
+            state.allowed_events.remove(&params.event()?);
+            Ok(Done)
+        },
+    ),
+    method(
+        "listallowedevents",
+        "",
+        "lists the events kept with allowevent",
+        Local(None),
+        |state, _| Ok(list("id", &state.allowed_events)),
+    ),
+    method(
         "changerelayname",
         "TEXT",
         "sets the relay's name",
@@ -238,6 +264,26 @@ pub static METHODS: [Method; 24] = [
             let kind = params.kind()?;
             state.allowed_kinds.remove(&kind);
             state.disallowed_kinds.insert(kind);
+            Ok(Done)
+        },
+    ),
+    method(
+        "unallowkind",
+        "KIND",
+        "undoes allowkind without disallowing the kind",
+        Replicated(Kind),
+        |state, params| {
+            state.allowed_kinds.remove(&params.kind()?);
+            Ok(Done)
+        },
+    ),
+    method(
+        "undisallowkind",
+        "KIND",
+        "undoes disallowkind without allowing the kind",
+        Replicated(Kind),
+        |state, params| {
+            state.disallowed_kinds.remove(&params.kind()?);
             Ok(Done)
         },
     ),
@@ -306,7 +352,7 @@ pub static METHODS: [Method; 24] = [
 
 /// Executes a NIP-86 request. On failure, leaves `state` unchanged and returns an error message.
 pub fn manage(state: &mut Moderation, body: &[u8]) -> Result<FollowUp, String> {
-    MethodCall::parse(body)?.run(state)
+    MethodCall::parse(body)?.keeping_reason(state).run(state)
 }
 
 /// Converts command-line arguments to standard NIP-86 parameters: kinds as numbers, keys and ids in
@@ -385,6 +431,25 @@ impl MethodCall {
             }
         };
         Some(Self { method, values })
+    }
+
+    /// Gives a request without a reason the reason that its entry already has.
+    pub(crate) fn keeping_reason(mut self, state: &Moderation) -> Self {
+        let params = self.params();
+        let (key, id) = (|| params.pubkey().ok(), || params.event().ok());
+        let known = match self.method.name {
+            _ if !params.reason().is_empty() => None,
+            "banpubkey" => key().and_then(|key| state.banned_pubkeys.get(&key)),
+            "allowpubkey" => key().and_then(|key| state.allowed_pubkeys.get(&key)),
+            "banevent" => id().and_then(|id| state.banned_events.get(&id)),
+            "allowevent" => id().and_then(|id| state.allowed_events.get(&id)),
+            "blockip" => params.network().ok().and_then(|range| state.blocked_networks.get(&range)),
+            _ => None,
+        };
+        if let Some(reason) = known {
+            self.values.splice(1.., [json!(reason)]);
+        }
+        self
     }
 
     pub(crate) fn run(&self, state: &mut Moderation) -> Result<FollowUp, String> {
@@ -532,6 +597,11 @@ mod tests {
             ("allowkind", json!([30023]), Done),
             ("listallowedkinds", json!([]), Answer(json!([30023]))),
             ("disallowkind", json!([30023]), Done),
+            ("listallowedkinds", json!([]), Answer(json!([]))),
+            ("unallowkind", json!([30023]), Done),
+            ("listdisallowedkinds", json!([]), Answer(json!([30023]))),
+            ("undisallowkind", json!([30023]), Done),
+            ("listdisallowedkinds", json!([]), Answer(json!([]))),
             ("listallowedkinds", json!([]), Answer(json!([]))),
             ("blockip", json!([range.to_string(), "flood"]), Disconnect(range)),
             (

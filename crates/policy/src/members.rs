@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use zeolite_proto::{EventRef, Filter, Kind, PubKey, TagStr};
 
 use crate::limits::{FOLLOWED_KEYS_MAX, LISTED_MEMBERS_MAX};
-use crate::moderation::Moderation;
+use crate::moderation::{Decision, Moderation};
 use crate::settings::Rules;
 
 pub(crate) const CONTACTS: Kind = Kind(3);
@@ -228,6 +228,20 @@ pub(crate) fn tagged_keys(event: EventRef<'_>) -> impl Iterator<Item = PubKey> {
         (b'p', TagStr::Hex(key)) => Some(PubKey(*key)),
         _ => None,
     })
+}
+
+impl Moderation {
+    /// When an administrator last banned or removed the key, in Unix milliseconds. Only a relay
+    /// that is or was in a cluster records this.
+    pub fn last_removal_ms(&self, key: &PubKey) -> Option<u64> {
+        if self.decisions.is_empty() {
+            return None;
+        }
+        let first = Decision { subject: key.to_string(), ..Decision::default() };
+        let about_key = self.decisions.range(&first..).take_while(|it| it.subject == first.subject);
+        let removals = about_key.filter(|it| matches!(&*it.method, "banpubkey" | "unallowpubkey"));
+        removals.map(|it| it.at_ms).max()
+    }
 }
 
 #[cfg(test)]

@@ -13,16 +13,17 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use zeolite_proto::limits::BACKDATED_S_MAX;
+use serde::{Serialize, Serializer};
+use sha2::{Digest, Sha256};
 use zeolite_proto::{EventRef, Filter, Kind, KindClass, PubKey, Timestamp};
 use zeolite_settings::*;
 
 use crate::limits::{
-    EVICTION_SLACK_DIVISOR, NEW_EVENT_AGE_S_MAX, RETENTION_FILTER_AUTHORS_MAX,
-    RETENTION_FILTER_KINDS_MAX, WATERMARK_RESET_DIVISOR,
+    EVICTION_SLACK_DIVISOR, RETENTION_FILTER_AUTHORS_MAX, RETENTION_FILTER_KINDS_MAX,
+    WATERMARK_RESET_DIVISOR,
 };
 
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Retention {
     /// The first rule that matches an event applies.
     pub rules: Vec<RetentionRule>,
@@ -32,7 +33,7 @@ pub struct Retention {
     pub archive_age_s_max: Option<u64>,
 }
 
-settings! { pub struct RetentionRule {
+settings! { #[derive(Serialize)] pub struct RetentionRule {
     /// Event kinds that this rule matches. If empty, it matches all kinds, except that a rule with
     /// age_s_max skips replaceable events (profiles, lists).
     kinds: Vec<KindRange>, list(kind_range_form());
@@ -55,7 +56,7 @@ fn kind_range_form() -> Form<KindRange> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum RetentionClass {
     /// The event is never removed, not even by eviction.
     Kept,
     /// The event is evictable: it stays until the store exceeds its size limit.
@@ -65,6 +66,13 @@ pub enum Fate {
 }
 
 impl Retention {
+    /// A hash of the rules, which stores and mirrors save to notice that they have changed.
+    pub fn rules_fingerprint(&self) -> u64 {
+        let rules: Vec<_> = self.rules.iter().map(non_default).collect();
+        let hash = Sha256::digest(serde_json::json!(rules).to_string());
+        u64::from_be_bytes(*hash.first_chunk().expect("a hash is longer"))
+    }
+
     pub fn keeps_all(&self) -> bool {
         self.bytes_max.is_none()
             && self.archive_age_s_max.is_none()
@@ -75,19 +83,19 @@ impl Retention {
         self.archive_age_s_max.is_some_and(|max| event.is_older(max, now))
     }
 
-    pub fn fate(&self, event: EventRef<'_>, now: Timestamp) -> Fate {
+    pub fn fate(&self, event: EventRef<'_>, now: Timestamp) -> RetentionClass {
         let (kind, author) = (event.kind(), event.pubkey());
         // Deletions and vanish requests must stay, to keep their targets out (NIP-09, NIP-62).
         if matches!(kind, Kind::DELETION | Kind::VANISH) {
-            return Fate::Kept;
+            return RetentionClass::Kept;
         }
         match self.rules.iter().position(|rule| rule.matches(kind, Some(&author))) {
-            None if kind.class() == KindClass::Replaceable => Fate::Kept,
-            None => Fate::Free,
+            None if kind.class() == KindClass::Replaceable => RetentionClass::Kept,
+            None => RetentionClass::Free,
             Some(at) => match self.rules[at].age_s_max {
-                None => Fate::Kept,
-                Some(age_s_max) if event.is_older(age_s_max, now) => Fate::TooOld(at),
-                Some(_) => Fate::Free,
+                None => RetentionClass::Kept,
+                Some(age_s_max) if event.is_older(age_s_max, now) => RetentionClass::TooOld(at),
+                Some(_) => RetentionClass::Free,
             },
         }
     }
@@ -95,7 +103,7 @@ impl Retention {
     /// Whether an event is exempt from both age-based removal and eviction. This depends only on
     /// its kind and author.
     pub fn exempts(&self, event: EventRef<'_>) -> bool {
-        self.fate(event, Timestamp(0)) == Fate::Kept
+        self.fate(event, Timestamp(0)) == RetentionClass::Kept
     }
 
     /// Like [`Self::exempts`], but false for replaceable events that no rule matches.
@@ -105,20 +113,20 @@ impl Retention {
         self.exempts(event) && (event.kind().class() != KindClass::Replaceable || has_rule())
     }
 
-    /// Whether the first rule that matches the event keeps it permanently.
-    pub fn has_keeping_rule(&self, event: EventRef<'_>) -> bool {
-        let rule = self.rules.iter().find(|rule| rule.matches(event.kind(), Some(&event.pubkey())));
-        rule.is_some_and(|rule| rule.age_s_max.is_none())
-    }
-
-    /// Whether to reject an incoming event because retention would remove it again. `floor` is the
+    /// Whether to reject an incoming event because retention would remove it again. `watermark` is the
     /// eviction watermark. It doesn't apply to new events, or to profiles, lists and other user
     /// data, which stay for as long as their author is active.
-    pub fn refuses(&self, event: EventRef<'_>, now: Timestamp, floor: Option<Timestamp>) -> bool {
-        if self.rules.is_empty() && floor.is_none() {
+    pub fn refuses(
+        &self,
+        event: EventRef<'_>,
+        now: Timestamp,
+        watermark: Option<Timestamp>,
+    ) -> bool {
+        if self.rules.is_empty() && watermark.is_none() {
             return false;
         }
-        event.created_at() < self.oldest_accepted(event.kind(), Some(&event.pubkey()), now, floor)
+        event.created_at()
+            < self.oldest_accepted(event.kind(), Some(&event.pubkey()), now, watermark)
     }
 
     /// How many bytes to evict when non-exempt events occupy `bytes`. Zero within the size limit;
@@ -131,7 +139,7 @@ impl Retention {
     }
 
     /// Whether the eviction watermark still applies when non-exempt events occupy `bytes`.
-    pub fn upholds_floor(&self, bytes: u64) -> bool {
+    pub fn upholds_watermark(&self, bytes: u64) -> bool {
         self.bytes_max.is_some_and(|max| bytes > max - max / WATERMARK_RESET_DIVISOR)
     }
 }
@@ -183,11 +191,6 @@ impl RetentionRule {
     }
 }
 
-/// Whether an event may have been created within the last hour, judging by its date.
-fn is_new(event: EventRef<'_>, now: Timestamp) -> bool {
-    !event.is_older(NEW_EVENT_AGE_S_MAX, now)
-}
-
 impl fmt::Display for RetentionRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let list = |ranges: &[KindRange]| {
@@ -233,85 +236,17 @@ impl FromStr for KindRange {
     }
 }
 
+impl Serialize for KindRange {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
 impl fmt::Display for KindRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.0.start(), self.0.end()) {
             (first, last) if first == last => first.fmt(f),
             (first, last) => write!(f, "{first}-{last}"),
         }
-    }
-}
-
-/// Selects events to evict until enough space is freed. Older events go first, by `created_at` and
-/// a whole second at a time. New events follow in arrival order, so that a future timestamp doesn't
-/// protect an event.
-#[derive(Clone, Copy, Debug)]
-pub struct SizePlan {
-    left_bytes: u64,
-    now: Timestamp,
-    /// The eviction watermark: the newest `created_at` that `by_date` has evicted.
-    floor: Option<Timestamp>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SizeStep {
-    Goes,
-    /// Keep this event and continue with the next one.
-    Stays,
-    /// Keep this event and stop scanning.
-    Enough,
-}
-
-impl SizePlan {
-    pub fn new(bytes: u64, now: Timestamp) -> Self {
-        Self { left_bytes: bytes, now, floor: None }
-    }
-
-    /// Decides whether to evict an event by age. Must be called in ascending `created_at` order.
-    /// Events that are too old for a retention rule are left to that rule.
-    pub fn by_date(&mut self, event: EventRef<'_>, fate: Fate, bytes: u64) -> SizeStep {
-        let at = event.created_at();
-        let is_enough = self.left_bytes == 0 && self.floor != Some(at);
-        if is_enough || at >= self.now.saturating_sub(NEW_EVENT_AGE_S_MAX) {
-            return SizeStep::Enough;
-        }
-        if fate != Fate::Free || is_new(event, self.now) {
-            return SizeStep::Stays;
-        }
-        self.left_bytes = self.left_bytes.saturating_sub(bytes);
-        self.floor = Some(at);
-        SizeStep::Goes
-    }
-
-    /// Decides whether to evict a new event. Call this in arrival order, after [`Self::by_date`]
-    /// has seen all older events, and only while [`Self::left_bytes`] is above zero.
-    pub fn by_arrival(&mut self, event: EventRef<'_>, fate: Fate, bytes: u64) -> bool {
-        let goes = fate == Fate::Free && is_new(event, self.now);
-        if goes {
-            self.left_bytes = self.left_bytes.saturating_sub(bytes);
-        }
-        goes
-    }
-
-    /// Caps the bytes still to be evicted, after something else has freed space.
-    pub fn reduce_to(&mut self, bytes: u64) {
-        self.left_bytes = self.left_bytes.min(bytes);
-    }
-
-    pub fn left_bytes(&self) -> u64 {
-        self.left_bytes
-    }
-
-    /// The eviction watermark: all evictable events up to this time are gone, except new ones.
-    pub fn floor(&self) -> Option<Timestamp> {
-        self.floor
-    }
-
-    /// The `created_at` at which the next eviction pass can start. It may precede the watermark,
-    /// because new events can be backdated.
-    pub fn next_from(&self) -> Option<Timestamp> {
-        let dated_back =
-            self.now.saturating_sub(NEW_EVENT_AGE_S_MAX).saturating_sub(BACKDATED_S_MAX);
-        self.floor.map(|floor| floor.min(dated_back))
     }
 }

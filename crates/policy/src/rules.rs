@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use zeolite_proto::{
-    EventRef, Filter, Kind, KindClass, Prefix, PubKey, Reason, TagStr, Timestamp, leading_zero_bits,
+    EventRef, Filter, Kind, KindClass, Prefix, PubKey, Reason, StorageLimit, TagStr, Timestamp,
+    leading_zero_bits,
 };
 
 use crate::exemptions::{content_text_bytes, tags_text_bytes, target_filters, targets_this_relay};
@@ -22,7 +23,7 @@ pub struct Policy {
     pub follows: Arc<Follows>,
     /// The eviction watermark: events up to this `created_at` were evicted. Set only while the
     /// store is still nearly full.
-    pub floor: Option<Timestamp>,
+    pub watermark: Option<Timestamp>,
 }
 
 const AUTHOR_DENIED: &str = "this author may not write here";
@@ -177,8 +178,11 @@ impl Policy {
 
     /// Rejects events that retention would remove, or a mirror would refetch them on every sync.
     pub fn judge_age(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
-        if event.kind() != Kind::VANISH && self.rules.retention.refuses(event, now, self.floor) {
-            return Err(Reason::blocked("older than this relay keeps"));
+        if event.kind() != Kind::VANISH && self.rules.retention.refuses(event, now, self.watermark)
+        {
+            return Err(
+                Reason::blocked("older than this relay keeps").due_to(StorageLimit::Retention)
+            );
         }
         Ok(())
     }
@@ -291,7 +295,6 @@ impl Policy {
     }
 
     /// A checksum that changes when a member is added other than through the configuration.
-    #[doc(hidden)]
     pub fn members_checksum(&self) -> u64 {
         self.members().checksum()
     }
@@ -330,7 +333,8 @@ impl KindRule {
         if let Some(max) = self.age_s_max
             && event.created_at() < now.saturating_sub(max)
         {
-            return Err(Reason::invalid(format!("an event of kind {kind} may be {max} s old")));
+            let text = format!("an event of kind {kind} may be {max} s old");
+            return Err(Reason::invalid(text).due_to(StorageLimit::Retention));
         }
         Ok(())
     }
@@ -469,7 +473,7 @@ mod tests {
         let rule = |age_s_max| RetentionRule { age_s_max: Some(age_s_max), ..Default::default() };
         // The events are two hours old by then, and not new any more.
         let now = Timestamp(NOW - 100 + 7200);
-        for (ages, floor, expected) in [
+        for (ages, watermark, expected) in [
             (vec![], None, None),
             (vec![7200], None, None),
             (vec![7199], None, Some("older than this relay keeps")),
@@ -479,8 +483,8 @@ mod tests {
             let rules = ages.into_iter().map(rule).collect();
             let retention = Retention { rules, ..Retention::default() };
             let rules = Rules { retention, ..Rules::default() };
-            let floor = floor.map(Timestamp);
-            let policy = Policy { rules: rules.into(), floor, ..Policy::default() };
+            let watermark = watermark.map(Timestamp);
+            let policy = Policy { rules: rules.into(), watermark, ..Policy::default() };
             let judged = |kind| policy.judge(event(kind, 0).view(), now).err();
             assert_eq!(judged(1).map(|reason| reason.text), expected.map(Into::into));
             assert_eq!(

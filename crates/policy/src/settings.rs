@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use serde::Serialize;
 use zeolite_proto::{Kind, PubKey};
 use zeolite_settings::*;
 
 use crate::limits::{NON_MEMBER_QUOTA_BYTES, NON_MEMBER_QUOTA_DIVISOR};
 use crate::retention::Retention;
 
-settings! { pub struct Rules {
+settings! { #[derive(Serialize)] pub struct Rules {
     /// Allow only members to write (allowlist mode). Gift wraps must be addressed to a member.
     authors_only: bool = false, switch();
     /// Allowlist (whitelist) of members, in addition to the keys that an administrator allows.
@@ -32,9 +33,8 @@ settings! { pub struct Rules {
     /// gift wrap).
     // A zap receipt has 1 to 5 kB, and a list of 200 relays 7 kB.
     stranger_bytes_max: usize = "8 KiB", size("1 KiB", "64 MiB");
-    /// Storage quota for all non-members combined, above which their oldest events are evicted. 0
-    /// rejects their new events and evicts nothing. Defaults to 256 MiB, or a quarter of
-    /// store.events_bytes_max if that is less.
+    /// Storage quota for all non-members combined. Events that do not fit are rejected, so 0 rejects
+    /// them all. Defaults to 256 MiB, or a quarter of store.events_bytes_max if that is less.
     stranger_events_bytes_max: Option<usize>, optional(size("0 B", "64 GiB"));
     /// Accept client events that ask for a private group (NIP-29), even though anyone can read them
     /// here. Meant for a relay that only keeps a copy.
@@ -62,7 +62,7 @@ settings! { pub struct Rules {
     }
 } }
 
-settings! { pub struct KindRule {
+settings! { #[derive(Serialize)] pub struct KindRule {
     /// Event kind that these limits apply to.
     kind: Kind, kind().required();
     /// Maximum size of the content.
@@ -99,7 +99,8 @@ impl Rules {
 }
 
 /// Whether to reject (fail closed) or accept (fail open) events when the plugin doesn't respond.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub enum FailMode {
     /// Events are rejected with `error:`, so that clients can retry.
     #[default]

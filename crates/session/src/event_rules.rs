@@ -1,7 +1,7 @@
 //! Validation rules that apply to every event, whether from a client, a mirror or a file.
 
 use serde_json::Value;
-use zeolite_proto::{EventRef, Kind, Reason, Timestamp, Viewer};
+use zeolite_proto::{EventRef, Kind, Reason, StorageLimit, Timestamp, Viewer};
 
 use crate::limits::SessionLimits;
 use crate::login::{auth_required, restricted};
@@ -84,7 +84,10 @@ fn check_time(limits: &SessionLimits, event: EventRef<'_>, now: Timestamp) -> Re
         _ => limits.created_at_past_s_max,
     };
     match age_max.is_some_and(|max| event.is_older(max, now)) {
-        true => Err(Reason::invalid("created_at is too far in the past")),
+        true => {
+            Err(Reason::invalid("created_at is too far in the past")
+                .due_to(StorageLimit::Retention))
+        }
         false => Ok(()),
     }
 }

@@ -5,7 +5,7 @@
 
 use zeolite_settings::*;
 
-settings! { pub struct SessionLimits {
+settings! { #[derive(serde::Serialize)] pub struct SessionLimits {
     /// Maximum size of a message from a client.
     // A longer message closes the connection (1009). At 75 bytes per key, a follow list of 5,000
     // keys is 375 kB, and 6,500 still fit. 1,000 connections that each stall halfway through a

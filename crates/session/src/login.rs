@@ -27,17 +27,17 @@ settings! { pub struct LoginTerms {
     required: bool = false, switch();
     /// Allow only authenticated members to read. Requires policy.authors_only.
     members_only: bool = false, switch();
-    /// Confirm that a store which was members-only, or had more private kinds, may be served without
-    /// that restriction. Only needed once. While it is set, mirrors also publish what their upstreams
-    /// serve only after authentication.
+    /// Confirm that a store which was limited to members, or had more private kinds, may be served
+    /// without that restriction. Only needed once. While it is set, mirrors also publish what their
+    /// upstreams serve only after authentication.
     make_public: bool = false, switch();
     /// Send the authentication challenge as soon as a client connects, rather than when it is first
     /// needed.
     prompted: bool = false, switch();
-    /// Event kinds that only their authors and recipients may read, after authenticating. An empty
-    /// list makes every kind public.
-    // By default direct messages and gift wraps.
-    private_kinds: BTreeSet<Kind> = vec![4, 1_059, 21_059], list(kind());
+    /// Event kinds that only their authors and recipients may read, after authenticating: by default
+    /// direct messages, gift wraps, application data and drafts. An empty list makes every kind
+    /// public.
+    private_kinds: BTreeSet<Kind> = vec![4, 78, 1_059, 1_234, 21_059, 30_078, 31_234], list(kind());
     /// Public keys that may read everything, such as the keys of your own mirrors.
     privileged_pubkeys: BTreeSet<PubKey>, list(pubkey());
     /// Maximum number of keys that one connection may authenticate with.
@@ -51,6 +51,9 @@ settings! { pub struct LoginTerms {
     /// a member. With 0, they may only message members, 60 times a minute.
     // Pairing takes 5 messages and signing takes 2, possibly all from the same phone.
     unknown_signer_messages_per_min: u64 = 60, integer(0, 1_000_000);
+    /// Let mirrors copy what their upstreams serve only after authentication, even though anyone can
+    /// read it on this relay. Private kinds stay private.
+    republish: bool = false, switch();
     fields {
         /// This relay's URLs. An AUTH for any other URL is rejected, or a malicious relay could
         /// forward our challenge to its own client and replay the response here.

@@ -1,6 +1,5 @@
 //! The state machine of one connection.
 
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -90,8 +89,7 @@ pub enum Effect {
 const CLOSE_TOO_BIG: u16 = 1009;
 
 /// The rejection sent when NIP-77 is disabled.
-const NIP77_DISABLED: Reason =
-    Reason { prefix: Prefix::Blocked, text: Cow::Borrowed("reconciliation is not offered") };
+const NIP77_DISABLED: Reason = Reason::fixed(Prefix::Blocked, "reconciliation is not offered");
 
 /// The relay's side of one connection.
 ///

@@ -75,6 +75,28 @@ pub fn encode_requests(method: &str, typed: &[String]) -> Result<Vec<Vec<Value>>
     Ok(requests)
 }
 
+/// The field that holds an entry of this method in the output of the `list…` methods. `None` if the
+/// method takes no list of entries.
+pub fn entry_field(method: &str) -> Option<&'static str> {
+    match find_method(method)?.scope {
+        Replicated(Key) => Some("pubkey"),
+        Replicated(Id) => Some("id"),
+        Replicated(Range) => Some("ip"),
+        Replicated(Kind) => Some("kind"),
+        Local(_) | Replicated(Text | RoleId | Holder) => None,
+    }
+}
+
+/// Whether a word after one of this method's entries may be another entry, even a mistyped or cut-off
+/// one, and so is no reason.
+pub fn may_be_entry(method: &str, word: &str) -> bool {
+    match find_method(method).and_then(|method| method.scope.parameter()) {
+        Some(subject @ (Key | Id)) => looks_like(subject, word) || may_be_cut_off(word, 2),
+        Some(Range) => looks_like(Range, word) || word.starts_with(|c: char| c.is_ascii_digit()),
+        _ => true,
+    }
+}
+
 fn params_max(method: &Method) -> usize {
     match method.scope {
         Local(None) => 0,

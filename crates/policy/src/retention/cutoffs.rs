@@ -9,7 +9,6 @@ use super::{Retention, ranges_contain};
 use crate::limits::NEW_EVENT_AGE_S_MAX;
 use crate::user_data;
 
-#[doc(hidden)]
 impl Retention {
     /// The oldest `created_at` that [`Self::refuses`] lets through. An `author` of `None` stands for
     /// everyone whom no rule names.
@@ -18,7 +17,7 @@ impl Retention {
         kind: Kind,
         author: Option<&PubKey>,
         now: Timestamp,
-        floor: Option<Timestamp>,
+        watermark: Option<Timestamp>,
     ) -> Timestamp {
         if kind.is_ephemeral() || matches!(kind, Kind::DELETION | Kind::VANISH) {
             return Timestamp(0);
@@ -31,10 +30,10 @@ impl Retention {
             Some(Some(age_s_max)) => ago(age_s_max),
             None => Timestamp(0),
         };
-        match floor.filter(|_| !Self::outlives_watermark(kind)) {
-            Some(floor) => {
-                let above_floor = Timestamp(floor.0.saturating_add(1));
-                by_rule.max(above_floor.min(ago(NEW_EVENT_AGE_S_MAX)))
+        match watermark.filter(|_| !Self::outlives_watermark(kind)) {
+            Some(watermark) => {
+                let above_watermark = Timestamp(watermark.0.saturating_add(1));
+                by_rule.max(above_watermark.min(ago(NEW_EVENT_AGE_S_MAX)))
             }
             None => by_rule,
         }

@@ -24,7 +24,7 @@ fn kind_ranges_are_parsed_and_displayed() {
     }
 }
 
-use Fate::{Free, Kept, TooOld};
+use RetentionClass::{Free, Kept, TooOld};
 
 #[test]
 fn eviction_frees_extra_space_and_watermark_holds_while_nearly_full() {
@@ -33,7 +33,7 @@ fn eviction_frees_extra_space_and_watermark_holds_while_nearly_full() {
         [(0, 0, false), (1_200, 0, false), (1_201, 0, true), (1_600, 0, true), (1_601, 101, true)]
     {
         assert_eq!(retention.excess_bytes(stored), excess, "{stored}");
-        assert_eq!(retention.upholds_floor(stored), upholds, "{stored}");
+        assert_eq!(retention.upholds_watermark(stored), upholds, "{stored}");
     }
     assert_eq!(Retention::default().excess_bytes(u64::MAX), 0);
 }
@@ -44,13 +44,16 @@ struct PlainEvent {
     kind: u16,
     author: usize,
     at: u64,
-    bytes: u64,
 }
 
 /// The oracle for age rules. Unlike the real code, it applies one rule at a time to all events.
-fn oracle_ages(events: &[PlainEvent], rules: &[RetentionRule], authors: &[PubKey]) -> Vec<Fate> {
+fn oracle_ages(
+    events: &[PlainEvent],
+    rules: &[RetentionRule],
+    authors: &[PubKey],
+) -> Vec<RetentionClass> {
     let is_replaceable = |kind: u16| [0, 3].contains(&kind) || (10_000..20_000).contains(&kind);
-    let mut fates: Vec<Option<Fate>> =
+    let mut fates: Vec<Option<RetentionClass>> =
         events.iter().map(|event| (event.kind == 5 || event.kind == 62).then_some(Kept)).collect();
     for (number, rule) in rules.iter().enumerate() {
         for (event, fate) in events.iter().zip(&mut fates) {
@@ -84,32 +87,6 @@ fn is_new(event: &PlainEvent) -> bool {
     event.at + if event.kind == 1059 { 2 * DAY } else { 0 } + 3600 >= NOW
 }
 
-/// The oracle for eviction. Finds by brute force the earliest cutoff time that frees `excess` bytes
-/// of older events. If there is none, it also evicts new events. `events` is in arrival order.
-fn oracle_evictions(events: &[PlainEvent], fates: &[Fate], excess: u64) -> Vec<bool> {
-    let through = |time: u64| -> (u64, Vec<bool>) {
-        let goes = events
-            .iter()
-            .zip(fates)
-            .map(|(event, fate)| *fate == Free && !is_new(event) && event.at <= time);
-        let goes: Vec<_> = goes.collect();
-        let freed = events.iter().zip(&goes).map(|(event, goes)| event.bytes * u64::from(*goes));
-        (freed.sum(), goes)
-    };
-    let mut times: Vec<u64> = events.iter().map(|event| event.at).collect();
-    times.push(0);
-    times.sort_unstable();
-    let enough = times.into_iter().map(through).find(|(freed, _)| *freed >= excess);
-    let (mut freed, mut goes) = enough.unwrap_or_else(|| through(NOW));
-    for (at, event) in events.iter().enumerate() {
-        if freed < excess && fates[at] == Free && is_new(event) {
-            goes[at] = true;
-            freed += event.bytes;
-        }
-    }
-    goes
-}
-
 fn sample<T: Clone>(rng: &mut TestRng, from: &[T], max: usize) -> Vec<T> {
     let count = rng.random_range(0..=max);
     (0..count).map(|_| from[rng.random_range(0..from.len())].clone()).collect()
@@ -130,7 +107,7 @@ fn rule(rng: &mut TestRng, authors: &[PubKey]) -> RetentionRule {
 /// For random rules and events, removals match the oracle, and events removed by age are rejected
 /// if they arrive again.
 #[test]
-fn retention_and_eviction_match_the_oracle() {
+fn age_rules_and_watermark_match_the_oracle() {
     let all_kinds = [0, 1, 3, 5, 7, 62, 1059, 10_002, 30_023];
     let mut factory = Factory::unsigned(1);
     let authors = [0, 1, 2].map(|number| factory.pubkey(number).parse().expect("a key"));
@@ -141,34 +118,14 @@ fn retention_and_eviction_match_the_oracle() {
                 kind: all_kinds[rng.random_range(0..all_kinds.len())],
                 author: rng.random_range(0..3),
                 at: NOW + 600 - rng.random_range(0..24) * DAY / 2,
-                bytes: rng.random_range(1..100),
             })
             .collect();
         let fates = oracle_ages(&plain, &rules, &authors);
-        let excess = rng.random_range(0..3_000);
-        let expected = oracle_evictions(&plain, &fates, excess);
+        let watermark = NOW - rng.random_range(0..24) * DAY / 2;
         let retention =
             Retention { rules: rules.clone(), bytes_max: Some(1), ..Retention::default() };
         let events: Vec<_> =
             plain.iter().map(|one| event(&mut factory, one.kind, one.author, one.at)).collect();
-        let mut by_date: Vec<_> = (0..events.len()).collect();
-        by_date.sort_by_key(|at| plain[*at].at);
-        let mut plan = SizePlan::new(excess, Timestamp(NOW));
-        let mut goes = vec![false; events.len()];
-        for at in by_date {
-            match plan.by_date(events[at].view(), fates[at], plain[at].bytes) {
-                SizeStep::Goes => goes[at] = true,
-                SizeStep::Stays => {}
-                SizeStep::Enough => break,
-            }
-        }
-        let went_by_date = goes.clone();
-        for at in 0..events.len() {
-            if plan.left_bytes() > 0 {
-                goes[at] |= plan.by_arrival(events[at].view(), fates[at], plain[at].bytes);
-            }
-        }
-        assert_eq!(goes, expected, "{plain:?} under {rules:?}, {excess}");
         for (at, event) in events.iter().enumerate() {
             let (event, now) = (event.view(), Timestamp(NOW));
             assert_eq!(retention.fate(event, now), fates[at], "{:?} under {rules:?}", plain[at]);
@@ -178,8 +135,14 @@ fn retention_and_eviction_match_the_oracle() {
                 assert!(filter.matches(event), "{:?} is not found under {rules:?}", plain[at]);
             }
             let is_list = event.kind().class() == KindClass::Replaceable;
-            let is_refused = matches!(fates[at], TooOld(_)) || (went_by_date[at] && !is_list);
-            assert_eq!(retention.refuses(event, now, plan.floor()), is_refused, "{:?}", plain[at]);
+            let is_evicted = fates[at] == Free && !is_new(&plain[at]) && plain[at].at <= watermark;
+            let is_refused = matches!(fates[at], TooOld(_)) || (is_evicted && !is_list);
+            assert_eq!(
+                retention.refuses(event, now, Some(Timestamp(watermark))),
+                is_refused,
+                "{:?}",
+                plain[at]
+            );
         }
     });
 }
@@ -197,9 +160,22 @@ fn eviction_watermark_never_rejects_new_events() {
         (1059, 2 * DAY + 3601, true),
     ] {
         let event = event(&mut factory, kind, 0, NOW - age);
-        for floor in [NOW, NOW + DAY] {
-            let refused = retention.refuses(event.view(), Timestamp(NOW), Some(Timestamp(floor)));
-            assert_eq!(refused, is_refused, "kind {kind}, {age} s old, floor {floor}");
+        for watermark in [NOW, NOW + DAY] {
+            let refused =
+                retention.refuses(event.view(), Timestamp(NOW), Some(Timestamp(watermark)));
+            assert_eq!(refused, is_refused, "kind {kind}, {age} s old, watermark {watermark}");
         }
     }
+}
+
+/// A change makes every size-limited store rescan its events, and every mirror backfill.
+#[test]
+fn rules_fingerprint_is_pinned() {
+    assert_eq!(Retention::default().rules_fingerprint(), 0x4f53_cda1_8c2b_aa0c);
+    let kinds = vec!["1-7".parse().unwrap()];
+    let rules = vec![RetentionRule { kinds, age_s_max: Some(60), ..RetentionRule::default() }];
+    assert_eq!(
+        Retention { rules, ..Retention::default() }.rules_fingerprint(),
+        0x0452_d121_5aba_bd16
+    );
 }

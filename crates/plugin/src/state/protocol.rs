@@ -10,8 +10,10 @@ use core::net::IpAddr;
 use serde::Deserialize;
 use zeolite_proto::{Event, EventId, Prefix, PubKey, Reason, Timestamp};
 
-use super::Ruling;
-use crate::limits::PLUGIN_MESSAGE_BYTES_MAX;
+use super::PluginVerdict;
+
+/// A plugin's rejection message is truncated to this size before it is sent to the client.
+const PLUGIN_MESSAGE_BYTES_MAX: usize = 512;
 
 const REQUEST_PREFIX: &[u8] = br#"{"type":"new","event":"#;
 const METADATA_PREFIX: &str = r#","receivedAt":"#;
@@ -105,13 +107,13 @@ struct Response {
 }
 
 /// Parses a response line, or returns `None` if it isn't one. An unknown action yields no ruling.
-pub(super) fn parse_response(line: &[u8]) -> Option<(EventId, Option<Ruling>)> {
+pub(super) fn parse_response(line: &[u8]) -> Option<(EventId, Option<PluginVerdict>)> {
     let response: Response = serde_json::from_slice(line).ok()?;
     let id = EventId::from_hex(&response.id).ok()?;
     let ruling = match response.action.as_str() {
-        "accept" => Ruling::Accept,
-        "reject" => Ruling::Reject(reason(response.msg.as_deref().unwrap_or_default())),
-        "shadowReject" => Ruling::ShadowReject,
+        "accept" => PluginVerdict::Accept,
+        "reject" => PluginVerdict::Reject(reason(response.msg.as_deref().unwrap_or_default())),
+        "shadowReject" => PluginVerdict::ShadowReject,
         _ => return Some((id, None)),
     };
     Some((id, Some(ruling)))
@@ -174,11 +176,11 @@ mod tests {
     #[test]
     fn responses_are_parsed_into_rulings() {
         let id = "ab".repeat(32);
-        let reject = |reason: Reason| Some(Ruling::Reject(reason));
+        let reject = |reason: Reason| Some(PluginVerdict::Reject(reason));
         for (rest, expected) in [
-            (r#""action":"accept""#, Some(Ruling::Accept)),
-            (r#""action":"accept","msg":null,"more":[1]"#, Some(Ruling::Accept)),
-            (r#""action":"shadowReject","msg":"x""#, Some(Ruling::ShadowReject)),
+            (r#""action":"accept""#, Some(PluginVerdict::Accept)),
+            (r#""action":"accept","msg":null,"more":[1]"#, Some(PluginVerdict::Accept)),
+            (r#""action":"shadowReject","msg":"x""#, Some(PluginVerdict::ShadowReject)),
             (
                 r#""action":"reject","msg":"blocked: not on white-list""#,
                 reject(Reason::blocked("not on white-list")),

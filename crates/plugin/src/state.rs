@@ -28,18 +28,25 @@ pub use protocol::{PluginSource, push_question, push_stored_question, push_strea
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use zeolite_policy::{FailMode, Rules};
 use zeolite_proto::{EventId, Reason};
 
 use self::protocol::{parse_response, probe_id, probe_request};
-use crate::limits::{PLUGIN_PROBATION_AFTER_EXIT, PLUGIN_PROBATION_AFTER_FAILURE};
-use crate::settings::{FailMode, Rules};
+
+/// How long a restarted plugin must run to count as healthy, if it exited with no request pending.
+/// An interpreter exits sooner than this on a syntax error or a missing module.
+const PLUGIN_PROBATION_AFTER_EXIT: Duration = Duration::from_secs(1);
+
+/// How long a restarted plugin must run to count as healthy, if it failed to respond. We can't wait
+/// for a response as proof, because a load balancer sends no events to an unhealthy relay.
+const PLUGIN_PROBATION_AFTER_FAILURE: Duration = Duration::from_secs(10);
 
 /// The delay before the first restart. It doubles after each failure, up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ruling {
+pub enum PluginVerdict {
     Accept,
     Reject(Reason),
     /// The event is dropped, but its sender gets `OK true`.
@@ -57,7 +64,7 @@ pub enum PluginEffect {
     /// The verdict on the event that the caller submitted with this token.
     Ruled {
         token: u64,
-        ruling: Ruling,
+        ruling: PluginVerdict,
     },
     Fault(PluginFault),
 }
@@ -228,7 +235,7 @@ impl PluginState {
     }
 
     /// Takes the event that crashed an otherwise working plugin twice, if [`Self::died`] found one.
-    pub fn take_fatal_event(&mut self) -> Option<EventId> {
+    pub(crate) fn take_fatal_event(&mut self) -> Option<EventId> {
         self.fatal_event.take()
     }
 
@@ -347,13 +354,13 @@ impl PluginState {
 
     fn apply_fail_mode(&mut self, token: Option<u64>, refusal: Reason) {
         let ruling = match self.rules.plugin_fail {
-            FailMode::Closed => Ruling::Reject(refusal),
-            FailMode::Open => Ruling::Accept,
+            FailMode::Closed => PluginVerdict::Reject(refusal),
+            FailMode::Open => PluginVerdict::Accept,
         };
         self.emit_ruling(token, ruling);
     }
 
-    fn emit_ruling(&mut self, token: Option<u64>, ruling: Ruling) {
+    fn emit_ruling(&mut self, token: Option<u64>, ruling: PluginVerdict) {
         if let Some(token) = token {
             self.effects.push_back(PluginEffect::Ruled { token, ruling });
         }

@@ -50,9 +50,11 @@ fn describe_effect(effect: PluginEffect) -> String {
             format!("write {}", String::from_utf8_lossy(&lines).trim_end())
         }
         PluginEffect::Fault(fault) => format!("{fault:?}").to_lowercase(),
-        PluginEffect::Ruled { token, ruling: Ruling::Accept } => format!("{token} accept"),
-        PluginEffect::Ruled { token, ruling: Ruling::ShadowReject } => format!("{token} shadow"),
-        PluginEffect::Ruled { token, ruling: Ruling::Reject(reason) } => {
+        PluginEffect::Ruled { token, ruling: PluginVerdict::Accept } => format!("{token} accept"),
+        PluginEffect::Ruled { token, ruling: PluginVerdict::ShadowReject } => {
+            format!("{token} shadow")
+        }
+        PluginEffect::Ruled { token, ruling: PluginVerdict::Reject(reason) } => {
             format!("{token} {}", reason.prefix.as_str())
         }
     }
