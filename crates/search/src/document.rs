@@ -9,10 +9,10 @@ use zeolite_filter_index::EventValues;
 use zeolite_proto::{EventRef, Kind, PrivateKinds};
 
 use crate::limits::{TEXT_BYTES_MAX, TITLE_BYTES_MAX, TITLES_MAX, TOKENISED_BYTES_MAX};
-use crate::plurals::stem;
 use crate::searchable_fields::{SearchableStrings, read_strings};
 use crate::text::{Text, WordParts};
 use crate::text_cache::TextCache;
+use crate::word_forms::stem;
 
 /// How many times the words of a title count.
 const TITLE_WEIGHT: usize = 3;
@@ -99,7 +99,9 @@ impl<'a> Document<'a> {
 
     /// Tokenises the event on first use. Returns `None` if it is not searchable.
     pub(crate) fn fields(&self) -> Option<&Fields> {
-        let fields = self.fields.get_or_init(|| self.has_searched_kind().then(|| self.read()));
+        // A hidden match would displace other results, which tells the searcher what it contains.
+        let has_text = || self.has_searched_kind() && !self.event.is_unpublished();
+        let fields = self.fields.get_or_init(|| has_text().then(|| self.read()));
         fields.as_deref().filter(|fields| fields.is_searchable)
     }
 
@@ -173,5 +175,22 @@ impl EventValues for Document<'_> {
             let terms = text.terms().map(|(_, term)| term);
             terms.chain(text.bigram_chars()).chain(parts.words()).map(stem)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::EventParser;
+    use zeolite_testkit::Factory;
+
+    use super::*;
+
+    #[test]
+    fn unpublished_event_has_no_searchable_text() {
+        let json = Factory::new(1).draft(0).content("a secret word").json();
+        let event = EventParser::new().parse(&json).expect("an event");
+        let kinds = SearchKinds::new([Kind(1)], Arc::default());
+        assert!(Document::new(event.view(), &kinds).fields().is_some());
+        assert!(Document::new(event.unpublished().view(), &kinds).fields().is_none());
     }
 }

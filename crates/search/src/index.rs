@@ -55,6 +55,9 @@ pub enum IndexError {
     Unusable(&'static str),
 }
 
+/// The index's directory in the store. It may be a mount point or a symbolic link.
+const DIR: &str = "search";
+
 const CORRUPT: IndexError = IndexError::Unusable("a file is damaged");
 
 type Result<T, E = IndexError> = std::result::Result<T, E>;
@@ -72,10 +75,12 @@ pub struct SearchIndex {
     failure: Mutex<Option<String>>,
     /// Set by a search that failed. The indexer then verifies the files.
     needs_check: AtomicBool,
+    /// Set by a search that read a long tail. The indexer then does not defer its next commit.
+    needs_commit: AtomicBool,
     opener: IndexOpener,
     is_closed: Arc<AtomicBool>,
-    /// Notified when `is_closed` is set. Used with the `view` mutex.
-    closing: Condvar,
+    /// Notified when `is_closed` or `needs_commit` is set. Used with the `view` mutex.
+    wakeup: Condvar,
 }
 
 /// The index as of one commit.
@@ -118,12 +123,13 @@ impl IndexOpener {
             keys: KeyHasher::new(store),
             time_max,
             view: Mutex::default(),
-            space: Arc::new(DiskSpace::new(store)),
+            space: Arc::new(DiskSpace::new(store, store.dir().join(DIR))),
             failure: Mutex::default(),
             needs_check: AtomicBool::new(false),
+            needs_commit: AtomicBool::new(false),
             opener: self.clone(),
             is_closed: Arc::default(),
-            closing: Condvar::new(),
+            wakeup: Condvar::new(),
         });
         (Arc::clone(&index), Indexer::new(index))
     }
@@ -145,7 +151,7 @@ impl SearchIndex {
     pub fn close(&self) {
         let _lock = self.view.lock();
         self.is_closed.store(true, Ordering::Relaxed);
-        self.closing.notify_all();
+        self.wakeup.notify_all();
     }
 
     /// The highest `Seq` that the index covers.
@@ -168,7 +174,12 @@ impl SearchIndex {
     }
 
     fn dir(&self) -> PathBuf {
-        self.store.dir().join("search")
+        self.store.dir().join(DIR)
+    }
+
+    /// False once the operator has deleted or emptied the directory.
+    fn is_on_disk(&self) -> bool {
+        self.dir().join(directory::META_FILE).exists()
     }
 
     fn view(&self) -> View {
@@ -180,7 +191,20 @@ impl SearchIndex {
     }
 
     fn sleep_unless_closed(&self, time: Duration) {
-        self.closing.wait_while_for(&mut self.view.lock(), |_| !self.is_closed(), time);
+        self.wakeup.wait_while_for(&mut self.view.lock(), |_| !self.is_closed(), time);
+    }
+
+    fn sleep_unless_commit_is_requested(&self, time: Duration) {
+        let is_idle =
+            |_: &mut View| !self.is_closed() && !self.needs_commit.load(Ordering::Relaxed);
+        self.wakeup.wait_while_for(&mut self.view.lock(), is_idle, time);
+    }
+
+    fn request_commit(&self) {
+        if !self.needs_commit.swap(true, Ordering::Relaxed) {
+            let _lock = self.view.lock();
+            self.wakeup.notify_all();
+        }
     }
 
     /// Scans as an anonymous viewer, so that private events never affect results or ranking.

@@ -23,7 +23,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `text` | the tokeniser, for events and queries alike |
-//! | `plurals` | the other forms of a word |
+//! | `word_forms` | plurals and definite articles |
 //! | `searchable_fields` | which kinds are searched by default, and where their text is |
 //! | `document` | an event with its tokenised text |
 //! | `syntax` | the words, phrases and extensions of `search` |
@@ -41,13 +41,13 @@ mod exact;
 #[cfg(feature = "index")]
 mod index;
 mod limits;
-mod plurals;
 mod query;
 mod request;
 mod searchable_fields;
 mod syntax;
 mod text;
 mod text_cache;
+mod word_forms;
 
 pub use self::document::{Document, SearchKinds};
 pub use self::exact::{ExactSearch, ExactSearchError};

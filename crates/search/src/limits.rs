@@ -64,6 +64,17 @@ pub(crate) const ENGAGEMENT_EVENTS_MAX: u64 = 32;
 /// commit, and a burst on top of it.
 pub(crate) const TAIL_EVENTS_MAX: u64 = SMALL_COMMIT_EVENTS + 5_000;
 
+/// Maximum bytes of those events' text. It bounds the work, which the time budget does not cover.
+pub(crate) const TAIL_BYTES_MAX: usize = 16 * SMALL_COMMIT_BYTES;
+
+/// What reading an event costs apart from its text, in bytes of text. It also applies to removed ones.
+pub(crate) const LOOKUP_COST_BYTES: usize = 64;
+
+/// A search that reads this many events or bytes in the tail makes the indexer commit them. They take
+/// about as long as the rest of a quick search.
+pub(crate) const LONG_TAIL_EVENTS: u64 = 32;
+pub(crate) const LONG_TAIL_BYTES: usize = 16 << 10;
+
 /// Maximum number of open posting lists (2 kB each) per phrase or condition, and of conditions
 /// checked in the index. The remaining terms and conditions are checked on the stored event.
 pub(crate) const CURSORS_MAX: usize = 8;
@@ -99,7 +110,7 @@ pub(crate) const COMMIT_PERIOD: Duration = Duration::from_secs(2);
 pub(crate) const COMMIT_BYTES_MAX: usize = 24 << 20;
 
 /// Commits with fewer events, and fewer bytes of searchable ones, are deferred for up to
-/// `SMALL_COMMIT_PERIOD_MAX`. Meanwhile every search reads and tokenises those events.
+/// `SMALL_COMMIT_PERIOD_MAX`. Meanwhile searches read those events, and end the wait if they are many.
 pub(crate) const SMALL_COMMIT_EVENTS: u64 = 2_000;
 pub(crate) const SMALL_COMMIT_BYTES: usize = 1 << 20;
 pub(crate) const SMALL_COMMIT_PERIOD_MAX: Duration = Duration::from_secs(60);

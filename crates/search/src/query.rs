@@ -6,9 +6,9 @@ use zeolite_proto::{EventId, Filter, Kind, PubKey, decode_bech32, decode_bech32_
 
 use crate::document::{Document, Fields};
 use crate::limits::{QUERY_CHARS_MAX, QUERY_WORDS_MAX};
-use crate::plurals::{other_forms, stem};
 use crate::syntax::{clauses, is_extension};
-use crate::text::{Text, is_separator};
+use crate::text::{HALF_SPACE, Text, is_separator};
+use crate::word_forms::{other_forms, stem};
 
 #[derive(Debug, Default)]
 pub(crate) struct Query {
@@ -27,8 +27,8 @@ pub(crate) struct Query {
 #[derive(Debug)]
 pub(crate) struct Phrase {
     pub(crate) text: Text,
-    /// For an unquoted word: the word itself, followed by its plurals and singulars. Each form also
-    /// matches as part of a compound word.
+    /// For an unquoted word: the word itself, followed by its related forms. Each form also matches
+    /// as part of a compound word. A word with half-spaces has a form that is a phrase of its parts.
     pub(crate) forms: Vec<Text>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) enum Reference {
 pub(crate) enum MatchQuality {
     /// Only this many of the phrases match.
     Partial(u8),
-    /// All phrases, but some only as a plural, a singular or a part of a word.
+    /// All phrases, but some only as a related form or a part of a word.
     Variant,
     Full,
     /// All phrases are in the names of a profile, or the query is the event's id or the profile's key.
@@ -53,16 +53,26 @@ pub(crate) enum MatchQuality {
 }
 
 impl Phrase {
-    fn new(text: Text, is_quoted: bool) -> Self {
+    fn new(typed: &str, is_quoted: bool) -> Self {
+        let text = Text::new(typed);
         let mut forms = Vec::new();
         if !is_quoted && let Some(word) = text.as_word() {
             forms.push(text.clone());
             forms.extend(other_forms(word).iter().map(|form| Text::new(form)));
+            if typed.contains(HALF_SPACE) {
+                let spaced = Text::new(&typed.replace(HALF_SPACE, " "));
+                forms.extend(Some(spaced).filter(|spaced| spaced.as_word().is_none()));
+            }
         }
         Self { text, forms }
     }
 
-    /// Whether the event contains this word as a plural, a singular or part of a compound word.
+    /// Whether every match has a term with the stem of each of this phrase's terms.
+    pub(crate) fn has_common_stems(&self) -> bool {
+        self.forms.iter().all(|form| form.as_word().is_some())
+    }
+
+    /// Whether the event contains this word as a related form, or as part of a compound word.
     pub(crate) fn has_word_variant_in(&self, fields: &Fields) -> bool {
         self.forms.iter().skip(1).any(|form| fields.text.contains(form))
             || self.forms.iter().any(|form| fields.parts.contains(form))
@@ -91,14 +101,14 @@ impl Query {
             let words = without_scheme(clause.text).split_whitespace();
             let words: Vec<_> = words.take(words_left).collect();
             words_left -= words.len();
-            let phrase = Text::new(&words.join(" "));
-            if phrase.is_empty() {
+            let phrase = Phrase::new(&words.join(" "), clause.is_quoted);
+            if phrase.text.is_empty() {
                 continue;
             }
             if !clause.is_excluded {
-                query.require(Phrase::new(phrase, clause.is_quoted));
-            } else if !query.excluded.contains(&phrase) {
-                query.excluded.push(phrase);
+                query.require(phrase);
+            } else if !query.excluded.contains(&phrase.text) {
+                query.excluded.push(phrase.text);
             }
         }
         let references = references(text, filter);
@@ -187,7 +197,8 @@ impl Query {
         if self.is_profile_search || self.references.is_some() {
             return None;
         }
-        let terms = self.phrases.iter().flat_map(|phrase| phrase.text.terms());
+        let phrases = self.phrases.iter().filter(|phrase| phrase.has_common_stems());
+        let terms = phrases.flat_map(|phrase| phrase.text.terms());
         let longest = || terms.map(|(_, term)| term).max_by_key(|term| term.len());
         self.rarest_term.get().map(String::as_str).or_else(longest).map(stem)
     }

@@ -1,7 +1,15 @@
 //! Splits the text of `search` into words, phrases and extensions.
 
-/// Includes typographic quotes, which phone keyboards substitute for `"`.
-const QUOTES: [char; 4] = ['"', '“', '”', '„'];
+/// The kinds of quotes. A phrase ends at the next quote of the kind that began it, so that pasted text
+/// may contain the others. Phone keyboards substitute typographic quotes for `"`.
+const QUOTES: [&[char]; 6] = [
+    &['"', '“', '”', '„', '＂'],
+    &['«', '»'],
+    &['‹', '›'],
+    &['「', '」', '｢', '｣'],
+    &['『', '』'],
+    &['〝', '〞', '〟'],
+];
 
 /// The NIP-50 extension names, one from an earlier draft that clients still send, and our own
 /// `sort`. Any other `word:word` is searched for as text.
@@ -29,9 +37,9 @@ pub(crate) fn clauses(search: &str) -> impl Iterator<Item = Clause<'_>> {
         // A single `-` excludes a clause, but `--force` is ordinary text.
         let excluded = rest.strip_prefix('-').filter(|after| !after.starts_with('-'));
         rest = excluded.unwrap_or(rest);
-        let quoted = rest.strip_prefix(QUOTES);
+        let quoted = QUOTES.into_iter().find_map(|kind| Some((rest.strip_prefix(kind)?, kind)));
         let (text, after) = match quoted {
-            Some(quoted) => quoted.split_once(QUOTES).unwrap_or((quoted, "")),
+            Some((quoted, kind)) => quoted.split_once(kind).unwrap_or((quoted, "")),
             None => rest.split_once(char::is_whitespace).unwrap_or((rest, "")),
         };
         rest = after.trim_start();

@@ -15,6 +15,7 @@ mod tokeniser;
 
 use memchr::memmem;
 
+pub(crate) use self::characters::HALF_SPACE;
 use self::characters::{Class, is_bigram_char};
 use self::tokeniser::{Mode, Tokeniser};
 use crate::limits::OCCURRENCES_MAX;

@@ -1,7 +1,8 @@
 //! Exponential backoff for small index commits on a quiet relay.
 //!
 //! A commit writes and fsyncs seven files, however few events it has. Searches read unindexed
-//! events from the log, so it is safe to wait for a larger batch.
+//! events from the log, so it is safe to wait for a larger batch. A search that finds a long tail
+//! ends the wait.
 
 use std::time::{Duration, Instant};
 

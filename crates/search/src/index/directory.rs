@@ -4,11 +4,15 @@
 //!   reload cannot wait for one.
 //! - Writes fail before they use the disk space that the store needs for deletions.
 //! - The list of managed files comes from a directory listing. tantivy would rewrite and fsync it
-//!   for each new file, delaying event commits on the same disk.
+//!   for each new file, delaying event commits on the same disk. The directory may be the root of a
+//!   file system or the target of a link, so only the names that tantivy uses are listed.
 //! - The writer takes no lock file, since the store has one. A child process would briefly inherit
 //!   the lock while being spawned, and make the next writer fail.
 
+use std::fs;
 use std::io::{self, Write};
+#[cfg(unix)]
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +29,13 @@ use super::disk_space::DiskSpace;
 
 /// tantivy deletes the files in this list that it no longer needs.
 const FILE_LIST: &str = ".managed.json";
+
+/// Lists the segments of the last commit.
+pub(super) const META_FILE: &str = "meta.json";
+
+/// A segment's files are named after its id, in 32 hex digits, and end with one of these.
+const SEGMENT_EXTENSIONS: [&str; 8] =
+    ["idx", "pos", "term", "store", "fast", "fieldnorm", "del", "temp"];
 
 /// How many bytes may be written to a file between calls to `check_writable`.
 const BYTES_PER_WRITABLE_CHECK: usize = 64 << 10;
@@ -58,13 +69,34 @@ impl IndexDirectory {
     }
 
     fn list_files(&self) -> io::Result<Vec<u8>> {
-        let mut names = Vec::new();
-        for entry in self.path.read_dir()? {
-            names.extend(entry?.file_name().into_string());
-        }
-        names.retain(|name| !name.ends_with(".lock"));
-        Ok(serde_json::to_vec(&names)?)
+        Ok(serde_json::to_vec(&index_files(&self.path)?)?)
     }
+}
+
+fn index_files(dir: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in dir.read_dir()? {
+        names.extend(entry?.file_name().into_string().ok().filter(|name| is_index_file(name)));
+    }
+    Ok(names)
+}
+
+fn is_index_file(name: &str) -> bool {
+    let is_id = |text: &str| text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let is_of_segment = name.split_once('.').is_some_and(|(id, _)| is_id(id))
+        && name.rsplit_once('.').is_some_and(|(_, end)| SEGMENT_EXTENSIONS.contains(&end));
+    // A new `META_FILE` is written under a temporary name, which a crash can leave behind.
+    let is_draft = name.starts_with(".tmp") && name.len() == ".tmpXXXXXX".len();
+    is_of_segment || is_draft || name == META_FILE
+}
+
+/// Deletes the index, but not its directory or anything else in it. Returns the number of files.
+pub(super) fn remove_index_files(dir: &Path) -> io::Result<usize> {
+    let names = index_files(dir)?;
+    for name in &names {
+        fs::remove_file(dir.join(name))?;
+    }
+    Ok(names.len())
 }
 
 pub(super) fn disk_full() -> io::Error {
@@ -75,6 +107,10 @@ impl Directory for IndexDirectory {
     fn open_write(&self, path: &Path) -> Result<WritePtr, OpenWriteError> {
         self.check_writable().map_err(|error| OpenWriteError::wrap_io_error(error, path.into()))?;
         let (file, directory) = (self.files.open_write(path)?, self.clone());
+        // A directory that the operator has linked may be readable by others.
+        #[cfg(unix)]
+        fs::set_permissions(self.path.join(path), PermissionsExt::from_mode(0o600))
+            .map_err(|error| OpenWriteError::wrap_io_error(error, path.into()))?;
         inherit_owner(&self.path.join(path));
         Ok(WritePtr::new(Box::new(CheckedFile { file, directory, unchecked_bytes: 0 })))
     }

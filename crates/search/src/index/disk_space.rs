@@ -18,6 +18,7 @@ use zeolite_proto::Seq;
 use zeolite_store::{Snapshot, Store, free_on_disk};
 
 use super::checkpoint::Checkpoint;
+use super::directory::META_FILE;
 use super::schema::Segment;
 use super::{Result, SearchIndex};
 use crate::limits::{COMMIT_DISK_BYTES_MIN, SAMPLED_ENTRIES, TAIL_EVENTS_MAX};
@@ -27,13 +28,15 @@ use crate::limits::{COMMIT_DISK_BYTES_MIN, SAMPLED_ENTRIES, TAIL_EVENTS_MAX};
 #[derive(Debug)]
 pub(super) struct DiskSpace {
     store_dir: PathBuf,
+    index_dir: PathBuf,
     store_needs: AtomicUsize,
     store_reserve: AtomicUsize,
 }
 
 impl DiskSpace {
-    pub(super) fn new(store: &Store) -> Self {
+    pub(super) fn new(store: &Store, index_dir: PathBuf) -> Self {
         Self {
+            index_dir,
             store_dir: store.dir().to_owned(),
             store_needs: store.disk_bytes_needed().into(),
             store_reserve: store.reserve_bytes().into(),
@@ -50,13 +53,23 @@ impl DiskSpace {
     }
 
     fn available_bytes_after_freeing(&self, bytes: usize) -> usize {
-        let free = free_on_disk(&self.store_dir).unwrap_or(usize::MAX).saturating_add(bytes);
-        free.saturating_sub(self.store_needs.load(Ordering::Relaxed))
+        let (dir, store_needs) = if is_on_another_disk(&self.index_dir, &self.store_dir) {
+            (&self.index_dir, 0)
+        } else {
+            (&self.store_dir, self.store_needs.load(Ordering::Relaxed))
+        };
+        free_on_disk(dir).unwrap_or(usize::MAX).saturating_add(bytes).saturating_sub(store_needs)
+    }
+
+    /// The store's reserve on the index's disk.
+    fn reserve_bytes(&self) -> usize {
+        let is_apart = is_on_another_disk(&self.index_dir, &self.store_dir);
+        if is_apart { 0 } else { self.store_reserve.load(Ordering::Relaxed) }
     }
 
     /// The minimum free space. With less, merges would be too small to limit the segment count.
     fn free_bytes_min(&self) -> usize {
-        COMMIT_DISK_BYTES_MIN.max(self.store_reserve.load(Ordering::Relaxed) / 16)
+        COMMIT_DISK_BYTES_MIN.max(self.reserve_bytes() / 16)
     }
 
     pub(super) fn allows_commit(&self) -> bool {
@@ -75,9 +88,21 @@ impl DiskSpace {
     /// The maximum output size of a merge. Merges may use only a small part of the store's reserve,
     /// because the store rejects events while its reserve is in use.
     pub(super) fn merge_bytes_max(&self) -> usize {
-        let (spare, reserve) = (self.available_bytes(), self.store_reserve.load(Ordering::Relaxed));
+        let (spare, reserve) = (self.available_bytes(), self.reserve_bytes());
         (spare.saturating_sub(reserve / 2) / 2).max(reserve / 8).min(spare / 2)
     }
+}
+
+#[cfg(unix)]
+fn is_on_another_disk(dir: &Path, other: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+
+    matches!((dir.metadata(), other.metadata()), (Ok(dir), Ok(other)) if dir.dev() != other.dev())
+}
+
+#[cfg(not(unix))]
+fn is_on_another_disk(_: &Path, _: &Path) -> bool {
+    false
 }
 
 /// The sizes of the index's files, summed by the segment id that their names start with.
@@ -190,7 +215,7 @@ pub(super) fn drop_segment(
         }
     }
     let json = serde_json::to_vec(&meta).map_err(TantivyError::from)?;
-    Ok(files.directory().atomic_write(Path::new("meta.json"), &json)?)
+    Ok(files.directory().atomic_write(Path::new(META_FILE), &json)?)
 }
 
 /// An event that cannot be read counts as stored.

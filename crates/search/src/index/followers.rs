@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
+use procfs_core::FromRead;
+use procfs_core::process::Io;
 use zeolite_proto::{EventRef, Filter, TagStr, Timestamp};
 use zeolite_store::{Scan, ScanState, SliceBudget};
 
@@ -110,8 +112,7 @@ impl FollowerCounter {
 
 /// This thread's total disk reads, or `None` if the OS doesn't report them.
 fn bytes_read_from_disk() -> Option<u64> {
-    let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
-    counters.lines().find_map(|line| line.strip_prefix("read_bytes: "))?.parse().ok()
+    Some(Io::from_file("/proc/thread-self/io").ok()?.read_bytes)
 }
 
 impl Recount {

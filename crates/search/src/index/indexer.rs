@@ -2,10 +2,10 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use tantivy::indexer::{IndexWriterOptions, LogMergePolicy};
 use tantivy::{Index, IndexSettings, IndexWriter, ReloadPolicy, TantivyError};
@@ -14,7 +14,7 @@ use zeolite_store::{RemovedBlock, create_private_dir};
 
 use super::checkpoint::{Checkpoint, UnindexedRange};
 use super::commit_backoff::{CommitBackoff, Tail};
-use super::directory::{IndexDirectory, disk_full};
+use super::directory::{IndexDirectory, disk_full, remove_index_files};
 use super::disk_space::{SpaceLimitedMergePolicy, drop_segment, segment_to_drop};
 use super::expunge::Expunger;
 use super::followers::FollowerCounter;
@@ -50,6 +50,7 @@ impl Indexer {
             let can_wait = catch_panic(|| tail.update(&self.index)).is_ok()
                 && !is_unfinished
                 && !self.needs_repair()
+                && !self.index.needs_commit.load(Ordering::Relaxed)
                 && commit_backoff.should_defer(tail, start);
             if growth.is_bulk_load(newest, start) {
                 self.index.sleep_unless_closed(BulkLoadDetector::PERIOD_MIN);
@@ -57,9 +58,10 @@ impl Indexer {
             }
             if can_wait {
                 has_waited = true;
-                self.index.sleep_unless_closed(COMMIT_PERIOD);
+                self.index.sleep_unless_commit_is_requested(COMMIT_PERIOD);
                 continue;
             }
+            self.index.needs_commit.store(false, Ordering::Relaxed);
             let stepped = self.step(now());
             is_unfinished = !matches!(stepped, Ok(false));
             commit_backoff.record_commit(tail, !std::mem::take(&mut has_waited), start);
@@ -76,7 +78,7 @@ impl Indexer {
     }
 
     fn needs_repair(&self) -> bool {
-        self.index.needs_check.load(Ordering::Relaxed) || !self.index.dir().exists()
+        self.index.needs_check.load(Ordering::Relaxed) || !self.index.is_on_disk()
     }
 
     /// Makes one commit, if the store has changed. True if more work is waiting.
@@ -95,7 +97,7 @@ impl Indexer {
 
     fn commit(&mut self, now: Timestamp) -> Result<Progress> {
         let needs_check = self.index.needs_check.swap(false, Ordering::Relaxed);
-        if needs_check || !self.index.dir().exists() {
+        if needs_check || !self.index.is_on_disk() {
             self.close_writer();
         }
         let Self { index, writer } = self;
@@ -312,11 +314,10 @@ fn verify_checksums(index: &SearchIndex, files: &Index) -> Result<()> {
 
 fn create(index: &SearchIndex, reason: &IndexError) -> Result<Index> {
     *index.view.lock() = View::default();
-    if index.dir().exists() {
-        fs::remove_dir_all(index.dir())?;
+    create_private_dir(&index.dir())?;
+    if remove_index_files(&index.dir())? > 0 {
         tracing::info!(%reason, "rebuilding the search index");
     }
-    create_private_dir(&index.dir())?;
     let settings =
         IndexSettings { docstore_compress_dedicated_thread: false, ..IndexSettings::default() };
     Ok(Index::create(IndexDirectory::open(index)?, schema(), settings)?)
@@ -354,7 +355,39 @@ pub(super) fn check_open(index: &SearchIndex) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use zeolite_proto::{EventParser, Filter, Kind, Verified, Viewer};
+    use zeolite_store::{Options, ScanOptions, ScanState, SliceBudget};
+    use zeolite_testkit::{Factory, temp_dir};
+
     use super::*;
+    use crate::{SearchKinds, SearchRequest, SearchScan};
+
+    #[test]
+    fn only_a_search_that_reads_a_long_tail_wakes_the_indexer() {
+        for (notes, words, is_long) in [(3, 1, false), (100, 1, true), (1, 5_000, true)] {
+            let (dir, now) = (temp_dir(), Timestamp(1_700_000_000));
+            let options = Options { map_bytes: 1 << 28, ..Options::default() };
+            let (store, mut admitter, mut committer) =
+                zeolite_store::open(dir.path(), options).unwrap();
+            let mut factory = Factory::unsigned(1);
+            let note = |age| {
+                let json = factory.note(0, now.0 - age, &"tea ".repeat(words)).to_string();
+                Verified::trusted(EventParser::new().parse(&json).unwrap())
+            };
+            let admitted = admitter.admit((0..notes).map(note).collect(), now).unwrap();
+            committer.commit(vec![admitted.pending]).unwrap();
+
+            let kinds = Arc::new(SearchKinds::new([Kind(1)], Arc::default()));
+            let filters = [Filter::from_json(r#"{"search":"tea"}"#).unwrap()].into();
+            let request = Arc::new(SearchRequest::new(&filters, &kinds).unwrap());
+            let (index, _indexer) = SearchIndex::open(&store, kinds, Duration::MAX);
+            let viewer = Arc::new(Viewer::anonymous(Arc::default()));
+            let mut scan = SearchScan::new(&index, &request, ScanOptions::default(), &viewer);
+            let mut slice = || scan.slice(now, SliceBudget::UNLIMITED, &mut |_, _| true).unwrap();
+            while slice() == ScanState::More {}
+            assert_eq!(index.needs_commit.load(Ordering::Relaxed), is_long, "{notes} {words}");
+        }
+    }
 
     #[test]
     fn bulk_load_lasts_while_the_log_grows_fast() {

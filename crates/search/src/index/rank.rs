@@ -22,7 +22,7 @@ const BM25_B: f32 = 0.75;
 /// BM25's average document length. Fixed, so that nobody can skew ranks by publishing long texts.
 const AVERAGE_TERMS: f32 = 40.0;
 
-/// The flat score of a plural or word-part match, relative to one exact occurrence.
+/// The flat score of a related form or word-part match, relative to one exact occurrence.
 const VARIANT_WEIGHT: f32 = 0.5;
 
 /// The relative score boost for a brand-new note. It is halved at age `HALF_RECENCY_BOOST_AGE_S`.
@@ -128,7 +128,9 @@ impl<'a> Ranker<'a> {
                     }
                 }
                 events_min = events_min.min(events);
-                rarest = rarest.min((events, Some(text)));
+                if phrase.has_common_stems() {
+                    rarest = rarest.min((events, Some(text)));
+                }
             }
             *weight = (((all - events_min) as f32 + 0.5) / (events_min as f32 + 0.5)).ln_1p();
             if !timer.allows(Stage::Index).await {
@@ -148,7 +150,7 @@ impl<'a> Ranker<'a> {
         self.weights[phrase] * occurrences / (occurrences + BM25_K1 * length)
     }
 
-    /// The BM25 contribution of a phrase that occurs only as a plural, singular or word part.
+    /// The BM25 contribution of a phrase that occurs only as a related form or word part.
     pub(super) fn bm25_of_variant(&self, phrase: usize, terms: u32) -> f32 {
         VARIANT_WEIGHT * self.bm25(phrase, 1, terms)
     }

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use zeolite_proto::{EventRef, Seq, Timestamp, Viewer};
 use zeolite_store::{Scan, ScanOptions, ScanState, SliceBudget};
 
-use super::search::Search;
+use super::search::{Found, Search};
 use super::{IndexError, Result, SearchIndex, catch_panic};
 use crate::limits::RESULTS_MAX;
 use crate::request::SearchRequest;
@@ -30,11 +30,12 @@ pub struct SearchScan {
     state_bytes: usize,
     next_filter: usize,
     emitted: HashSet<Seq>,
+    has_skipped_events: bool,
 }
 
 enum State {
     Plain,
-    Searching(Pin<Box<dyn Future<Output = Result<Vec<Seq>>> + Send>>),
+    Searching(Pin<Box<dyn Future<Output = Result<Found>> + Send>>),
     Emitting(std::vec::IntoIter<Seq>),
 }
 
@@ -57,6 +58,7 @@ impl SearchScan {
             state_bytes: 0,
             next_filter: 0,
             emitted: HashSet::new(),
+            has_skipped_events: false,
         }
     }
 
@@ -77,6 +79,11 @@ impl SearchScan {
         matches!(self.state, State::Searching(_))
     }
 
+    /// Whether the index was so far behind that some events were not searched. Tell the client.
+    pub fn has_skipped_events(&self) -> bool {
+        self.has_skipped_events
+    }
+
     /// Like [`Scan::slice`], but never reports the results as complete.
     pub fn slice(
         &mut self,
@@ -95,7 +102,8 @@ impl SearchScan {
                 let context = &mut Context::from_waker(Waker::noop());
                 match catch_panic(|| Ok(search.as_mut().poll(context)?)) {
                     Ok(Poll::Pending) => {}
-                    Ok(Poll::Ready(seqs)) => {
+                    Ok(Poll::Ready(Found { seqs, has_skipped_events })) => {
+                        self.has_skipped_events |= has_skipped_events;
                         self.state_bytes = seqs.capacity() * size_of::<Seq>();
                         self.state = State::Emitting(seqs.into_iter());
                     }

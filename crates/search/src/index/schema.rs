@@ -20,7 +20,7 @@ use crate::text::Text;
 
 /// Increment this whenever a change to the tokeniser, `searchable_fields.rs` or this file affects
 /// what is indexed. An index with a different version is rebuilt.
-pub(super) const INDEX_VERSION: u32 = 3;
+pub(super) const INDEX_VERSION: u32 = 4;
 
 /// Terms with positions, see [`LengthClass`].
 pub(super) const TEXT_FIELD: Field = Field::from_field_id(0);

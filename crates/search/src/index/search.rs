@@ -18,8 +18,9 @@ use super::timer::{Stage, Timer};
 use super::{Result, SearchIndex, View};
 use crate::document::Document;
 use crate::limits::{
-    ENGAGEMENT_EVENTS_MAX, FOLLOW_LISTS_MAX, PARTIAL_MATCH_THRESHOLD, RERANKED_NOTES, RESULTS_MAX,
-    TAIL_EVENTS_MAX, TIME_WINDOW_DIVISORS,
+    ENGAGEMENT_EVENTS_MAX, FOLLOW_LISTS_MAX, LONG_TAIL_BYTES, LONG_TAIL_EVENTS, LOOKUP_COST_BYTES,
+    PARTIAL_MATCH_THRESHOLD, RERANKED_NOTES, RESULTS_MAX, TAIL_BYTES_MAX, TAIL_EVENTS_MAX,
+    TEXT_BYTES_MAX, TIME_WINDOW_DIVISORS,
 };
 use crate::query::{MatchQuality, Reference};
 use crate::request::SearchRequest;
@@ -40,9 +41,17 @@ pub(super) struct Search {
     pub(super) now: Timestamp,
 }
 
+#[derive(Default)]
+pub(super) struct Found {
+    /// The results, best first.
+    pub(super) seqs: Vec<Seq>,
+    /// The index is so far behind that some events were not searched.
+    pub(super) has_skipped_events: bool,
+}
+
 impl Search {
-    /// Returns the results, best first. Each poll runs for one time slice.
-    pub(super) async fn run(self, slice: SliceBudget) -> Result<Vec<Seq>> {
+    /// Each poll runs for one time slice.
+    pub(super) async fn run(self, slice: SliceBudget) -> Result<Found> {
         let filter = &self.request.filters[self.filter];
         let query = self.request.queries[self.filter].as_ref().expect("the filter has a search");
         let (view, timer) = (self.index.view(), &mut Timer::start(slice, self.index.time_max));
@@ -51,7 +60,7 @@ impl Search {
             ranker.compute_idf(&view, &self.index.keys, timer).await?;
         }
         if self.limit == 0 || filter.matches_nothing() {
-            return Ok(Vec::new());
+            return Ok(Found::default());
         }
         let is_by_text = !query.is_profile_search && !query.sorts_by_time;
         let reranked = if is_by_text { RERANKED_NOTES } else { 0 };
@@ -61,15 +70,24 @@ impl Search {
         let deduplicates = is_open && !query.phrases.is_empty();
         let best = BestHits::new(capacity);
         let newest = BestHits::new(if is_by_text { self.limit / 2 } else { 0 });
-        let mut hits =
-            HitCollector { search: &self, filter, ranker, deduplicates, best, newest, read: 0 };
+        let mut hits = HitCollector {
+            search: &self,
+            filter,
+            ranker,
+            deduplicates,
+            best,
+            newest,
+            read: 0,
+            read_bytes: 0,
+        };
         let allows_partial = query.phrases.len() > 1 && !query.sorts_by_time;
 
         for lookup in self.direct_lookup_filters(filter, query.references.as_deref()) {
             self.scan(lookup, timer, |seq, event| hits.offer(seq, event)).await?;
         }
+        let mut has_skipped_events = false;
         if filter.ids.is_none() && !query.is_id_or_key_lookup() {
-            hits.read_tail(view.through, timer).await?;
+            has_skipped_events = !hits.read_tail(view.through, timer).await?;
             if query.is_profile_search && !query.phrases.is_empty() {
                 hits.read_index(&view, Pass::Names, timer).await?;
             }
@@ -111,7 +129,8 @@ impl Search {
         }
         ranks.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
         let newest: Vec<_> = newest.into_best_first().map(|(_, hit)| hit).collect();
-        Ok(fill_page(ranks.into_iter().map(|(_, hit)| hit), &newest, self.limit))
+        let seqs = fill_page(ranks.into_iter().map(|(_, hit)| hit), &newest, self.limit);
+        Ok(Found { seqs, has_skipped_events })
     }
 
     /// Filters for the candidates that can be looked up directly in the store, by id or author.
@@ -197,6 +216,8 @@ struct HitCollector<'a> {
     newest: BestHits,
     /// How many events [`Self::read_slice`] has read from the store.
     read: u64,
+    /// The cost of reading and tokenising events so far, in bytes of text.
+    read_bytes: usize,
 }
 
 impl HitCollector<'_> {
@@ -206,6 +227,9 @@ impl HitCollector<'_> {
             return;
         }
         let document = Document::new(event, &index.kinds);
+        if document.has_searched_kind() {
+            self.read_bytes += event.record().len().min(TEXT_BYTES_MAX);
+        }
         let Some(rank) = self.ranker.rank_event(seq, &document) else { return };
         let post = document.fields().filter(|fields| self.deduplicates && fields.is_post);
         let hit = Hit {
@@ -244,15 +268,25 @@ impl HitCollector<'_> {
         Ok(())
     }
 
-    /// Reads the events after `indexed`, newest first.
-    async fn read_tail(&mut self, indexed: Seq, timer: &mut Timer) -> Result<()> {
+    /// Reads the events after `indexed`, newest first. Returns false if they are too many. The time
+    /// budget does not apply, or a busy machine would miss events that it has acknowledged.
+    async fn read_tail(&mut self, indexed: Seq, timer: &mut Timer) -> Result<bool> {
         let mut seqs = indexed.0 + 1..=self.search.ceiling.0;
+        let start = timer.used();
         // Only events that still exist count towards the limit.
-        let end = self.read + TAIL_EVENTS_MAX;
-        while !seqs.is_empty() && self.read < end && timer.allows(Stage::Tail).await {
-            self.read_slice(timer, |hits| seqs.next_back().filter(|_| hits.read < end).map(Seq))?;
+        self.read = 0;
+        self.read_bytes = 0;
+        let may_read =
+            |hits: &Self| hits.read < TAIL_EVENTS_MAX && hits.read_bytes < TAIL_BYTES_MAX;
+        while !seqs.is_empty() && may_read(self) {
+            timer.yield_if_due().await;
+            self.read_slice(timer, |hits| may_read(hits).then(|| seqs.next_back())?.map(Seq))?;
+            if self.read >= LONG_TAIL_EVENTS || self.read_bytes >= LONG_TAIL_BYTES {
+                self.search.index.request_commit();
+            }
         }
-        Ok(())
+        timer.refund_since(start);
+        Ok(seqs.is_empty())
     }
 
     /// Verifies the index's top candidates, and fetches more if too many are false positives.
@@ -289,6 +323,7 @@ impl HitCollector<'_> {
     ) -> Result<()> {
         let snapshot = self.search.index.store.snapshot()?;
         while let Some(seq) = next(self) {
+            self.read_bytes += LOOKUP_COST_BYTES;
             if let Some(event) = snapshot.verified(seq)? {
                 self.read += 1;
                 self.offer(seq, event);

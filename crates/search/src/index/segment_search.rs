@@ -21,6 +21,7 @@ use super::schema::{Key, KeyHasher, LengthClass, Segment, TEXT_FIELD, hash_prefi
 use super::timer::{Stage, Timer};
 use crate::limits::{CURSORS_MAX, OCCURRENCES_MAX, STEPS_PER_DEADLINE_CHECK, WINDOW_ENTRIES};
 use crate::query::{MatchQuality, Phrase};
+use crate::text::Text;
 
 /// Which events a pass over the index looks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub(super) enum Pass {
     Names,
     /// Events that contain every phrase exactly.
     AllPhrases,
-    /// Events that contain every phrase, at least one only as a plural, singular or word part.
+    /// Events that contain every phrase, at least one only as a related form or word part.
     Variant,
     AnyPhrase,
     /// Like `AllPhrases`, but ranked by time and restricted to a time window.
@@ -353,7 +354,7 @@ impl<'a> SegmentScan<'a> {
 struct PhraseCursor {
     /// Each term's position in the phrase, and its postings.
     terms: Vec<(u32, SegmentPostings)>,
-    /// Posting lists for the word's variants (plural, singular, word part), if the pass uses them.
+    /// Posting lists for the word's variants (related forms, word parts), if the pass uses them.
     variants: Vec<SegmentPostings>,
     /// An upper bound on the phrase's frequency in each document of the current window.
     occurrences: [u8; WINDOW_ENTRIES],
@@ -374,10 +375,15 @@ impl PhraseCursor {
     ) -> Result<Self> {
         let mut variants = Vec::new();
         if matches!(pass, Pass::Variant | Pass::AnyPhrase) {
-            let forms = phrase.forms.iter().map(|form| form.as_str().trim());
-            let parts = forms.clone().map(|form| keys.term(Key::Part(form)));
-            for term in forms.skip(1).map(|form| length.term(form)).chain(parts) {
-                variants.push(segment.postings(&term, false)?);
+            for form in phrase.forms.iter().skip(1) {
+                // A form of several words is looked up by the rarest, and verified on the event.
+                let words = form.terms().take(CURSORS_MAX);
+                let lists = words.map(|(_, word)| segment.postings(&length.term(word), false));
+                let lists = lists.collect::<Result<Vec<_>, _>>()?;
+                variants.extend(lists.into_iter().min_by_key(SegmentPostings::doc_freq));
+            }
+            for word in phrase.forms.iter().filter_map(Text::as_word) {
+                variants.push(segment.postings(&keys.term(Key::Part(word)), false)?);
             }
             variants.retain(|postings| postings.doc() != TERMINATED);
         }

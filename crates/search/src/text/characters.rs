@@ -26,6 +26,8 @@ use unicode_normalization::{IsNormalized, is_nfkc_quick};
 const PAGE_CHARS: usize = 256;
 const PAGES: usize = 512;
 
+pub(crate) const HALF_SPACE: char = '\u{200c}';
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
     /// A letter or digit, folded to one or two characters: `ß` becomes `ss`.
@@ -43,6 +45,8 @@ pub(super) enum Class {
     SkinTone,
     /// The zero-width joiner, which combines two emoji into one.
     Joiner,
+    /// The zero-width non-joiner, or Persian half-space, which divides a word into parts.
+    HalfSpace,
     /// A regional indicator. Two of them form a country's flag.
     RegionalIndicator,
     /// A tag character. After a black flag emoji, these spell out a region.
@@ -58,6 +62,8 @@ pub(super) enum Case {
     /// Lower case, or a letter that has no case.
     Lower,
     Digit,
+    /// Not a letter's case: a half-space has ended the part, so that any letter begins a new one.
+    Break,
 }
 
 #[derive(Clone, Copy)]
@@ -103,6 +109,7 @@ impl Class {
 
     fn look_up(character: char) -> Self {
         match character {
+            HALF_SPACE => Self::HalfSpace,
             '\u{200d}' => Self::Joiner,
             '\u{20e3}' => Self::Keycap,
             '\u{e0020}'..='\u{e007f}' => Self::FlagTag,

@@ -174,6 +174,9 @@ impl Tokeniser {
                 self.previous = PreviousChar::RegionalIndicator;
             }
             Class::FlagTag if self.follows_black_flag() => self.extend_symbol(character),
+            // After a mark, as in Indic scripts, it only changes how two consonants are drawn.
+            Class::HalfSpace if self.units.ends_with(|last| Class::of(last) == Class::Mark) => {}
+            Class::HalfSpace => self.case = Case::Break,
             Class::Keycap => self.push_keycap(character),
             Class::Ignored | Class::Joiner | Class::FlagTag => {}
             Class::Separator => self.push_separator(character),

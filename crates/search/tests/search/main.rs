@@ -7,6 +7,7 @@ mod matching;
 mod ranking;
 mod recovery;
 mod spellings;
+mod tail;
 mod visibility;
 
 use std::path::Path;

@@ -174,6 +174,28 @@ fn index_is_rebuilt_after_its_directory_is_deleted_or_unwritable() {
     assert!(results(&mut fixture) == expected);
 }
 
+#[cfg(unix)]
+#[test]
+fn linked_directory_and_other_files_in_it_survive_builds_and_rebuilds() {
+    let (dir, disk) = (temp_dir(), temp_dir());
+    let mut fixture = Fixture::open(dir.path());
+    let link = dir.path().join("search");
+    std::os::unix::fs::symlink(disk.path(), &link).unwrap();
+    fs::create_dir(disk.path().join("lost+found")).unwrap();
+    fs::write(disk.path().join("notes.txt"), "the operator's").unwrap();
+    fixture.add(&events(0..40));
+    let expected = results(&mut fixture);
+    assert!(expected.0 > 0);
+
+    let old_file = file_with(dir.path(), "idx");
+    fs::remove_file(disk.path().join("meta.json")).unwrap();
+    assert!(results(&mut fixture) == expected);
+    assert!(link.is_symlink() && !old_file.exists());
+    for name in ["meta.json", "lost+found", "notes.txt"] {
+        assert!(disk.path().join(name).exists(), "{name}");
+    }
+}
+
 /// Each word recurs every 50 notes, so a lost or repeated batch of the log changes the results.
 #[test]
 fn backlog_that_threads_share_is_indexed_exactly_once() {

@@ -112,6 +112,66 @@ const PASTED_TEXT_CASES: [Case; 12] = [
     ("TheVeryLongNameOfBitcoin", &["bitcoin"], &[]),
 ];
 
+const HALF_SPACE_CASES: [Case; 6] = [
+    (
+        "آب\u{200c}میوه تازه",
+        &["آب میوه", "میوه", "آبمیوه", "آب\u{200c}میوه", "آب\u{200c}میوه تازه"],
+        &["\"میوه\"", "میو"],
+    ),
+    ("یک آب میوه", &["آب\u{200c}میوه", "یک آب\u{200c}میوه"], &["\"آب\u{200c}میوه\""]),
+    ("میوه و آب", &[], &["آب\u{200c}میوه"]),
+    ("دانش\u{200c}آموز\u{200c}ها", &["دانش", "آموز", "دانش آموز ها"], &[]),
+    ("Laptop\u{200c}ها ab1\u{200c}\u{20e3} \u{200c}x\u{200c}", &["laptop", "x"], &[]),
+    ("शक्\u{200c}तिमान", &["शक्तिमान"], &["तिमान"]),
+];
+
+const ARTICLE_CASES: [Case; 6] = [
+    ("طلع الْقَمَر", &["قمر", "القمر", "طلع قمر"], &["\"قمر\"", "مر"]),
+    ("بيت كبير", &["البيت", "البيت الكبير"], &["\"البيت\""]),
+    ("الحب الله الآن", &["حب"], &["له", "أن"]),
+    ("הַבַּיִת הגדול", &["בית", "בית גדול"], &["\"בית\""]),
+    ("ספר חדש", &["הספר"], &["פר"]),
+    ("ההורים", &["הורים"], &["ורים"]),
+];
+
+const QUOTE_CASES: [Case; 2] = [
+    (
+        "red green blue",
+        &[
+            "«red green»",
+            "« red green » blue",
+            "»red green«",
+            "「red green」",
+            "＂red green＂",
+            "red -«green red»",
+        ],
+        &[
+            "«green red»",
+            "‹green red›",
+            "「green red」",
+            "『green red』",
+            "＂green red＂",
+            "red -「green blue」",
+        ],
+    ),
+    ("say «yes» to tea", &["\"say «yes» to\"", "「say \"yes\" to」"], &["\"say «yes» tea\""]),
+];
+
+#[test]
+fn half_space_divides_a_word_into_parts() {
+    check_cases(&HALF_SPACE_CASES);
+}
+
+#[test]
+fn words_are_found_with_and_without_the_definite_article() {
+    check_cases(&ARTICLE_CASES);
+}
+
+#[test]
+fn phrase_ends_at_a_quote_of_the_kind_that_began_it() {
+    check_cases(&QUOTE_CASES);
+}
+
 #[test]
 fn spellings_of_a_word_find_each_other_and_no_other_word() {
     let mut factory = Factory::unsigned(1);
@@ -161,7 +221,8 @@ fn find_stored_and_live(fixture: &Fixture, notes: &[Value], text: &str) -> BTree
 
 /// Random words from many scripts, some concatenated or joined by punctuation.
 fn random_words(rng: &mut TestRng) -> Vec<String> {
-    let known = WORDS.into_iter().chain(PASTED_TEXT_CASES.map(|(text, ..)| text));
+    let cases = PASTED_TEXT_CASES.iter().chain(&HALF_SPACE_CASES).chain(&ARTICLE_CASES);
+    let known = WORDS.into_iter().chain(cases.map(|(text, ..)| *text));
     let known: Vec<_> = known.flat_map(|line| line.split(' ')).collect();
     let word = |rng: &mut TestRng| {
         let mut word = known.choose(rng).unwrap().to_string();
@@ -173,7 +234,7 @@ fn random_words(rng: &mut TestRng) -> Vec<String> {
             let last = *['\u{fff}', '\u{33ff}', '\u{1ffff}'].choose(rng).unwrap();
             // Without spaces and quotes, which would change the syntax.
             let characters = (0..3).map(|_| rng.random_range('\u{a1}'..=last));
-            word.extend(characters.filter(|one| !one.is_whitespace() && !"“”„".contains(*one)));
+            word.extend(characters.filter(|one| !one.is_whitespace() && !"“”„＂".contains(*one)));
         }
         word
     };
@@ -205,7 +266,21 @@ fn any_run_of_words_copied_from_a_note_finds_it() {
 #[test]
 fn stored_and_live_searches_agree_on_plurals_and_word_parts() {
     for_seeds(2, |rng| {
-        let words = ["relay", "relays", "MyRelay", "city", "cities", "BigCities", "a/b", "x", "🔥"];
+        let words = [
+            "relay",
+            "relays",
+            "MyRelay",
+            "city",
+            "cities",
+            "BigCities",
+            "a/b",
+            "x",
+            "🔥",
+            "آب\u{200c}میوه",
+            "آب",
+            "میوه",
+            "الآب",
+        ];
         let mut text = |length_max| {
             let length = rng.random_range(1..=length_max);
             Vec::from_iter((0..length).map(|_| *words.choose(rng).unwrap())).join(" ")
