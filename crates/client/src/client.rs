@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use zeolite_proto::{EoseHint, EventId, Filter};
 
-use crate::learned_limits::Knowledge;
+use crate::learned_limits::LearnedLimits;
 use crate::limits::RelayLimits;
 use crate::login::Login;
 use crate::pacer::RequestPacer;
@@ -40,7 +40,7 @@ pub enum Action {
 
 /// The component that sent a request, and to which the response is routed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asker {
+pub enum Requester {
     LoginPrompt,
     Tail,
     Download,
@@ -51,7 +51,7 @@ pub enum Asker {
     Upload,
 }
 
-const ASKER_COUNT: usize = Asker::Upload as usize + 1;
+const ASKER_COUNT: usize = Requester::Upload as usize + 1;
 
 /// Identifies a request. Ids are never reused, so late responses can be recognised.
 pub type RequestId = u64;
@@ -73,7 +73,7 @@ pub enum Ending {
 struct OpenRequest {
     id: RequestId,
     sub: Box<str>,
-    asker: Asker,
+    asker: Requester,
     sent_at: Duration,
     bytes: usize,
     filters: usize,
@@ -124,7 +124,7 @@ pub struct Client {
     is_up: bool,
     pub(crate) connected_at: Duration,
     actions: VecDeque<Action>,
-    knowledge: Knowledge,
+    knowledge: LearnedLimits,
     pacer: RequestPacer,
     login: Login,
     requests: Vec<OpenRequest>,
@@ -138,7 +138,7 @@ pub struct Client {
     redaction_message: Option<String>,
     /// A notice that has accompanied successful responses, and so is not treated as an error.
     harmless_notice: Option<String>,
-    /// The current series of rejections for each `Asker`, cleared by a successful response.
+    /// The current series of rejections for each `Requester`, cleared by a successful response.
     rejection_streaks: [Option<RejectionStreak>; ASKER_COUNT],
     refusals: u64,
     /// The largest request that the relay has answered.
@@ -183,11 +183,11 @@ impl Client {
         self.timeout
     }
 
-    pub fn known(&self) -> &Knowledge {
+    pub fn known(&self) -> &LearnedLimits {
         &self.knowledge
     }
 
-    pub fn known_mut(&mut self) -> &mut Knowledge {
+    pub fn known_mut(&mut self) -> &mut LearnedLimits {
         &mut self.knowledge
     }
 
@@ -300,7 +300,7 @@ impl Client {
 
     /// Whether any request is pending, apart from live subscriptions, which have their own timeout.
     pub fn is_asking(&self) -> bool {
-        self.requests.iter().any(|request| request.asker != Asker::Tail)
+        self.requests.iter().any(|request| request.asker != Requester::Tail)
     }
 
     pub fn send(&mut self, text: String) {
@@ -314,11 +314,11 @@ impl Client {
         (self.last_id, format!("{letter}{}", self.last_id).into())
     }
 
-    pub fn ask(&mut self, asker: Asker, filters: &[Filter]) -> RequestId {
+    pub fn ask(&mut self, asker: Requester, filters: &[Filter]) -> RequestId {
         let (id, sub) = self.new_sub(match asker {
-            Asker::Tail => LIVE_SUB_PREFIX,
-            Asker::Paging => 'p',
-            Asker::LoginPrompt | Asker::Probe => 'c',
+            Requester::Tail => LIVE_SUB_PREFIX,
+            Requester::Paging => 'p',
+            Requester::LoginPrompt | Requester::Probe => 'c',
             _ => 'f',
         });
         let text = wire::req(&sub, filters);
@@ -330,7 +330,8 @@ impl Client {
             sent_at,
             bytes,
             filters: filters.len(),
-            is_by_ids: asker != Asker::Tail && filters.iter().all(|filter| filter.ids.is_some()),
+            is_by_ids: asker != Requester::Tail
+                && filters.iter().all(|filter| filter.ids.is_some()),
             events: 0,
             is_live: false,
             notice: None,
@@ -378,7 +379,7 @@ impl Client {
 /// The outcome of a request, addressed to the component that sent it.
 #[derive(Debug)]
 pub struct Reply {
-    pub asker: Asker,
+    pub asker: Requester,
     pub id: RequestId,
     pub ending: Ending,
 }

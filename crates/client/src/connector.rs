@@ -14,6 +14,7 @@ mod bandwidth;
 mod cached_limits;
 mod connection_header;
 mod dial;
+mod environment;
 mod failure;
 mod http;
 mod nip11;
@@ -25,6 +26,7 @@ mod tls;
 mod traffic;
 mod upgrade;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -41,6 +43,7 @@ use zeolite_websocket::ClientCompression;
 
 pub(crate) use self::bandwidth::BandwidthMeter;
 pub use self::cached_limits::ConnectionHints;
+pub use self::environment::Environment;
 pub use self::failure::ConnectionError;
 pub(crate) use self::failure::DialError;
 pub use self::failure::DialFailure;
@@ -95,6 +98,8 @@ pub struct Connector {
     reach: Reach,
     tls_config: Arc<TlsConfigCache>,
     proxy: Proxy,
+    /// Replaces the variables of this process.
+    proxy_variables: Option<Arc<BTreeMap<String, String>>>,
     connect_max: Duration,
     /// Whether [`LISTED_CONNECT_TIMEOUT`] shortens `connect_max`.
     has_short_timeout: bool,
@@ -124,7 +129,25 @@ impl Connector {
         ca: Option<&Path>,
         connect_max: Duration,
     ) -> Result<Self, ConnectionError> {
-        let tls_config = TlsConfigCache::new(ca);
+        Self::with_tls_config(address, TlsConfigCache::new(ca), connect_max)
+    }
+
+    /// Like [`Self::new`], but with the certificates and proxy variables of another process.
+    pub fn on_behalf_of(
+        environment: &Environment,
+        address: RelayAddress,
+        connect_max: Duration,
+    ) -> Result<Self, ConnectionError> {
+        let tls_config = TlsConfigCache::trusting(environment.certificates.clone());
+        let proxy_variables = Some(Arc::new(environment.proxy_variables.clone()));
+        Ok(Self { proxy_variables, ..Self::with_tls_config(address, tls_config, connect_max)? })
+    }
+
+    fn with_tls_config(
+        address: RelayAddress,
+        tls_config: TlsConfigCache,
+        connect_max: Duration,
+    ) -> Result<Self, ConnectionError> {
         if address.is_tls() {
             tls_config.connector()?;
         }
@@ -133,6 +156,7 @@ impl Connector {
             reach: Reach::Named,
             tls_config: Arc::new(tls_config),
             proxy: Proxy::default(),
+            proxy_variables: None,
             connect_max,
             has_short_timeout: false,
             hosts: None,
@@ -352,7 +376,10 @@ impl Connector {
     }
 
     fn proxy_server(&self) -> Result<Option<ProxyServer>, InvalidProxyVariable> {
-        self.proxy.server_for(&self.address, |name| std::env::var(name).ok())
+        self.proxy.server_for(&self.address, |name| match &self.proxy_variables {
+            Some(variables) => variables.get(name).cloned(),
+            None => std::env::var(name).ok(),
+        })
     }
 
     /// The timeout for connecting and completing the WebSocket handshake.

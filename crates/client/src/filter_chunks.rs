@@ -70,7 +70,7 @@ impl List {
 
     /// The list to shorten after a rejection: one that `text` mentions, or otherwise the longest.
     /// Returns `None` if no list has more than one value.
-    pub fn to_blame(filter: &Filter, text: &str) -> Option<Self> {
+    pub(crate) fn to_blame(filter: &Filter, text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
         let lists = Self::all(filter).filter(|list| list.len(filter) > 1);
         lists.max_by_key(|list| (list.is_mentioned_in(&text), list.len(filter)))
@@ -146,7 +146,6 @@ impl ListLimits {
 
     /// Like [`Self::split`], for a generated list of up to thousands of kinds. As when a relay
     /// requires `kinds`, each private kind gets its own chunk and the rare ones go in long lists.
-    #[doc(hidden)]
     pub fn split_generated(mut self, filter: &Filter) -> Vec<Filter> {
         self.kind_rules.needs_kinds = true;
         let (usual, rare) = split_off_rare(filter.kinds.as_deref().unwrap_or_default());
@@ -166,12 +165,6 @@ impl ListLimits {
         }
         chunks
     }
-}
-
-/// Splits a filter into chunks that nearly every relay accepts, and that together match the same
-/// events. Each chunk keeps the original `limit`.
-pub fn split_filter(filter: &Filter) -> Vec<Filter> {
-    ListLimits::default().split(filter)
 }
 
 #[cfg(test)]

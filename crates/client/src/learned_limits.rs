@@ -51,7 +51,7 @@ pub enum LiveForm {
 /// A relay's observed quirks, which are persisted across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Habits {
+pub struct RelayQuirks {
     /// Describes how the relay's NIP-77 set disagreed with its `REQ` results, if it did.
     pub contradiction: Option<String>,
     /// The Unix time and the message with which the relay reported NIP-77 as unsupported.
@@ -73,8 +73,8 @@ pub struct Habits {
 }
 
 #[derive(Debug)]
-pub struct Knowledge {
-    habits: Habits,
+pub struct LearnedLimits {
+    habits: RelayQuirks,
     advertised: RelayLimits,
     /// The effective list limits: those in `habits`, lowered further by rejections.
     lists: ListLimits,
@@ -91,10 +91,10 @@ pub struct Knowledge {
     in_flight_bytes_max: usize,
 }
 
-impl Default for Knowledge {
+impl Default for LearnedLimits {
     fn default() -> Self {
         Self {
-            habits: Habits::default(),
+            habits: RelayQuirks::default(),
             advertised: RelayLimits::default(),
             lists: ListLimits::default(),
             kindless_refusal: None,
@@ -107,17 +107,17 @@ impl Default for Knowledge {
     }
 }
 
-impl Knowledge {
-    pub fn restore(&mut self, habits: Habits) {
+impl LearnedLimits {
+    pub fn restore(&mut self, habits: RelayQuirks) {
         self.lists = habits.lists;
         self.habits = habits;
     }
 
-    pub fn habits(&self) -> &Habits {
+    pub fn habits(&self) -> &RelayQuirks {
         &self.habits
     }
 
-    pub fn habits_mut(&mut self) -> &mut Habits {
+    pub fn habits_mut(&mut self) -> &mut RelayQuirks {
         &mut self.habits
     }
 

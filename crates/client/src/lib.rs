@@ -34,22 +34,25 @@ mod upload;
 pub mod wire;
 
 pub use address::{AddressError, RelayAddress};
-pub use client::{Action, Asker, Client, Complaint, Ending, Reply, RequestId};
+pub use client::{Action, Client, Complaint, Ending, Reply, RequestId, Requester};
 pub use connection::{Connection, SharedConnections};
-pub use connector::{ConnectionError, ConnectionHints, Connector, DialFailure, Reach, Traffic};
-pub use filter_chunks::{List, ListLimits, split_filter};
+pub use connector::{
+    ConnectionError, ConnectionHints, Connector, DialFailure, Environment, Reach, Traffic,
+};
+pub use filter_chunks::{List, ListLimits};
 pub use hosts::Hosts;
 pub use incoming::{AUTH_HINT_NOTICE, Incoming, IncomingBatch};
 pub use kind_rules::{KindRules, PRIVATE_KINDS, is_rare};
-pub use learned_limits::{Bounds, Habits, Knowledge, LiveForm, NextStep, RejectedRequest};
+pub use learned_limits::{Bounds, LearnedLimits, LiveForm, NextStep, RejectedRequest, RelayQuirks};
 pub use limits::{BACKOFF_MAX, RelayLimits};
 pub use login::Login;
 pub use pacer::Backoff;
 pub use proxy::Proxy;
 pub use publisher::{PublishError, Published, Publisher};
-#[doc(hidden)]
 pub use reconnect::{ReconnectPolicy, RelayRole};
-pub use refusal::{Refusal, Refused, denies_login, denies_negentropy, is_too_old, prefix};
+pub use refusal::{
+    Refusal, Refused, denies_login, denies_negentropy, is_too_old, prefix, reports_deletion,
+};
 pub use upload::{
     SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome, UploadReason, clock_origin,
 };

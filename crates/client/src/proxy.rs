@@ -14,8 +14,8 @@ const SOCKS_PORT: u16 = 1080;
 
 /// How a relay is reached: directly, through a given proxy, or, by default, as the environment says.
 ///
-/// The environment's variables are `HTTPS_PROXY` for `wss://`, `HTTP_PROXY` for `ws://`, `ALL_PROXY`
-/// for both and `NO_PROXY` for exceptions, also in lower case. They never apply to loopback addresses.
+/// Any of `HTTPS_PROXY`, `HTTP_PROXY` and `ALL_PROXY`, also in lower case, applies to every relay except
+/// loopback addresses and those in `NO_PROXY`. If several are set, the one for the URL's scheme wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Proxy(ProxyMode);
 
@@ -75,10 +75,12 @@ fn from_environment(
             (!value.is_empty()).then_some((*name, value))
         })
     };
+    // Fall back to the other scheme's proxy. Otherwise a stranger's relay list could choose a scheme
+    // that bypasses the proxy, and so learn the user's IP address.
     let names = if relay.is_tls() {
-        ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY"]
+        ["https_proxy", "HTTPS_PROXY", "all_proxy", "ALL_PROXY", "http_proxy", "HTTP_PROXY"]
     } else {
-        ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"]
+        ["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY", "https_proxy", "HTTPS_PROXY"]
     };
     let Some((env_variable, url)) = first_of(&names) else { return Ok(None) };
     if first_of(&["no_proxy", "NO_PROXY"]).is_some_and(|(_, hosts)| matches_no_proxy(relay, &hosts))
@@ -234,7 +236,11 @@ mod tests {
             ("ws://a.example", "", "direct"),
             ("ws://a.example", both, "the HTTP proxy h:1 (from HTTP_PROXY)"),
             ("wss://a.example", both, "the HTTP proxy s:2 (from HTTPS_PROXY)"),
-            ("ws://a.example", "HTTPS_PROXY=s", "direct"),
+            ("ws://a.example", "HTTPS_PROXY=s", "the HTTP proxy s:80 (from HTTPS_PROXY)"),
+            ("wss://a.example", "http_proxy=h", "the HTTP proxy h:80 (from http_proxy)"),
+            ("ws://a.example", "HTTPS_PROXY=s ALL_PROXY=p", "the HTTP proxy p:80 (from ALL_PROXY)"),
+            ("ws://a.example", "HTTPS_PROXY=socks4://s", "unusable HTTPS_PROXY"),
+            ("ws://a.example", "HTTPS_PROXY=s NO_PROXY=a.example", "direct"),
             (
                 "wss://a.example",
                 "https_proxy= all_proxy=socks://p:3",

@@ -266,6 +266,19 @@ pub(crate) fn is_subscription_limit_error(text: &str) -> bool {
     Refusal::of_request(text, None) == Refusal::Crowded
 }
 
+/// Suffixes of the messages with which relays reject an event that its author has deleted.
+const DELETED_SUFFIXES: [&str; 4] = [
+    "deleted by its author",
+    "user requested deletion",
+    "event is deleted",
+    "event has been deleted",
+];
+
+/// Whether a relay has rejected an event because its author has deleted it.
+pub fn reports_deletion(text: &str) -> bool {
+    text.starts_with("deleted:") || DELETED_SUFFIXES.iter().any(|it| text.ends_with(it))
+}
+
 #[cfg(test)]
 mod tests {
     use super::Refusal::*;

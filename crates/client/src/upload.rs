@@ -22,7 +22,7 @@ pub use self::shared_throttle::clock_origin;
 use self::shared_throttle::{Load, SharedThrottle};
 use crate::address::RelayAddress;
 use crate::client::{Action, Client};
-use crate::learned_limits::Knowledge;
+use crate::learned_limits::LearnedLimits;
 use crate::limits::QUEUED_EVENTS_MAX;
 
 /// The initial in-flight window. Each `OK` grows it by one; the [`SharedThrottle`] may allow fewer.
@@ -208,7 +208,6 @@ impl Upload {
     }
 
     /// Sends every event, even if the relay is certain to reject it for its age.
-    #[doc(hidden)]
     pub fn ignoring_age_cutoffs(self, ignores_age_cutoffs: bool) -> Self {
         Self { ignores_age_cutoffs, ..self }
     }
@@ -349,11 +348,11 @@ impl Upload {
     }
 
     /// Whether no event is pending, and every outcome has been polled.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.pending_ids.is_empty() && self.updates.is_empty()
     }
 
-    pub(crate) fn size_bound(&self, bytes: usize, known: &Knowledge) -> Option<SizeBound> {
+    pub(crate) fn size_bound(&self, bytes: usize, known: &LearnedLimits) -> Option<SizeBound> {
         self.loss_tracker.size_bound(bytes, known)
     }
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 use zeolite_proto::{EoseHint, Event};
 
 use super::{
-    Asker, Client, Complaint, Ending, NoticeDuringRequest, OpenRequest, RejectionStreak, Reply,
-    RequestId,
+    Client, Complaint, Ending, NoticeDuringRequest, OpenRequest, RejectionStreak, Reply, RequestId,
+    Requester,
 };
 use crate::refusal::{Refusal, Refused};
 
@@ -27,7 +27,7 @@ impl Client {
     }
 
     /// Handles an `EVENT`, and returns the request that it belongs to.
-    pub fn take_event(&mut self, sub: &str, event: &Event) -> Option<(Asker, RequestId)> {
+    pub fn take_event(&mut self, sub: &str, event: &Event) -> Option<(Requester, RequestId)> {
         let at = self.request_index(sub)?;
         let request = &mut self.requests[at];
         request.events += 1;
@@ -45,7 +45,7 @@ impl Client {
             if events > 0 {
                 self.harmless_notice = Some(text.clone());
             }
-            if asker == Asker::Tail || self.harmless_notice.as_ref() == Some(text) {
+            if asker == Requester::Tail || self.harmless_notice.as_ref() == Some(text) {
                 notice = None;
             }
         }
@@ -55,7 +55,7 @@ impl Client {
             return Some(Reply { asker, id, ending });
         }
         self.note_answer(asker, sent_at, bytes);
-        if asker == Asker::Tail {
+        if asker == Requester::Tail {
             self.requests[at].is_live = true;
         } else {
             // A multi-filter result says nothing about the per-filter result limit.
@@ -102,7 +102,7 @@ impl Client {
         if refused.text.is_empty() {
             return request.is_by_ids;
         }
-        let may_be_redacted = request.asker != Asker::Tail
+        let may_be_redacted = request.asker != Requester::Tail
             && refused.may_mean_withheld_events()
             && !self.login.may_succeed_after(request.sent_at);
         if may_be_redacted
@@ -187,7 +187,7 @@ impl Client {
 
     fn ending_after_notice(
         &mut self,
-        asker: Asker,
+        asker: Requester,
         sent_at: Duration,
         notice: NoticeDuringRequest,
     ) -> Ending {
@@ -200,7 +200,7 @@ impl Client {
     }
 
     /// Records a successful response to a message of size `bytes` that was sent at `sent_at`.
-    pub fn note_answer(&mut self, asker: Asker, sent_at: Duration, bytes: usize) {
+    pub fn note_answer(&mut self, asker: Requester, sent_at: Duration, bytes: usize) {
         self.rejection_streaks[asker as usize] = None;
         self.largest_accepted_bytes = self.largest_accepted_bytes.max(bytes);
         self.pacer.on_success(sent_at);
@@ -212,9 +212,9 @@ impl Client {
     }
 
     /// Decides whether to retry a rejected message that was sent at `sent_at`, and applies backoff.
-    pub fn judge(&mut self, asker: Asker, sent_at: Duration, refused: Refused) -> Ending {
+    pub fn judge(&mut self, asker: Requester, sent_at: Duration, refused: Refused) -> Ending {
         let now = self.now;
-        if asker != Asker::Upload {
+        if asker != Requester::Upload {
             self.refusals += 1;
             self.pacer.on_rejection(now);
             if refused.is_about_kinds() {

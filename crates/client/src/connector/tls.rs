@@ -14,6 +14,7 @@ use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore,
     SignatureScheme,
 };
+use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use zeolite_settings::named_path::at_named_path;
@@ -23,30 +24,50 @@ use super::failure::{DialError, DialFailure};
 use super::traffic::CountedStream;
 use crate::address::RelayAddress;
 
+const INVALID_CERTIFICATE: &str = "it is damaged; expected certificates in PEM format";
+
 /// Loaded once, because that takes 4 ms and a relay may have hundreds of mirrors.
-static SYSTEM_ROOTS: LazyLock<RootCertStore> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
+static SYSTEM_CERTIFICATES: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let loaded = match env::var_os("SSL_CERT_FILE").or_else(|| env::var_os("SSL_CERT_DIR")) {
         Some(path) => at_named_path(path.as_ref(), rustls_native_certs::load_native_certs),
         None => rustls_native_certs::load_native_certs(),
     };
-    // Unparsable system CA certificates are skipped.
-    roots.add_parsable_certificates(loaded.certs);
-    roots
+    loaded.certs.iter().map(|certificate| certificate.to_vec()).collect()
 });
 
 static SYSTEM_CONFIG: LazyLock<Result<Arc<ClientConfig>, ConnectionError>> =
-    LazyLock::new(|| build_config(SYSTEM_ROOTS.clone(), Vec::new()));
+    LazyLock::new(|| build_config(&Certificates::read(None)?));
+
+/// The certificates to trust, in DER.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Certificates {
+    system: Vec<Vec<u8>>,
+    user: Vec<Vec<u8>>,
+}
+
+impl Certificates {
+    /// Reads the system CAs, and the certificates in the file `ca`.
+    pub(super) fn read(ca: Option<&Path>) -> Result<Self, ConnectionError> {
+        let user = ca.map(read_ca_file).transpose()?.unwrap_or_default();
+        Ok(Self { system: SYSTEM_CERTIFICATES.clone(), user })
+    }
+}
 
 /// A lazily built TLS configuration, shared by a connector and its siblings.
 pub(super) struct TlsConfigCache {
     ca: Option<PathBuf>,
+    /// If set, these replace the system CAs and `ca`.
+    certificates: Option<Certificates>,
     config: Mutex<Option<Arc<ClientConfig>>>,
 }
 
 impl TlsConfigCache {
     pub(super) fn new(ca: Option<&Path>) -> Self {
-        Self { ca: ca.map(Path::to_owned), config: Mutex::default() }
+        Self { ca: ca.map(Path::to_owned), certificates: None, config: Mutex::default() }
+    }
+
+    pub(super) fn trusting(certificates: Certificates) -> Self {
+        Self { certificates: Some(certificates), ..Self::new(None) }
     }
 
     pub(super) fn ca(&self) -> Option<&Path> {
@@ -57,40 +78,48 @@ impl TlsConfigCache {
         let mut kept = self.config.lock();
         let config = match &*kept {
             Some(config) => config,
-            None => kept.insert(load_config(self.ca())?),
+            None => kept.insert(self.load()?),
         };
         Ok(Arc::clone(config).into())
     }
+
+    fn load(&self) -> Result<Arc<ClientConfig>, ConnectionError> {
+        match (&self.certificates, self.ca()) {
+            (Some(certificates), _) => build_config(certificates),
+            (None, None) => SYSTEM_CONFIG.clone(),
+            (None, ca) => build_config(&Certificates::read(ca)?),
+        }
+    }
 }
 
-/// Builds a configuration that trusts the system CAs and the certificates in the file `ca`.
-fn load_config(ca: Option<&Path>) -> Result<Arc<ClientConfig>, ConnectionError> {
-    let Some(path) = ca else { return SYSTEM_CONFIG.clone() };
+/// Reads a PEM file. Fails unless it has certificates, all of which are usable.
+fn read_ca_file(path: &Path) -> Result<Vec<Vec<u8>>, ConnectionError> {
     let unreadable = |why: &dyn std::fmt::Display| {
         ConnectionError(format!("cannot read certificates from {}: {why}", path.display()))
     };
-    let invalid = "it is damaged; expected certificates in PEM format";
     let user_certs =
         at_named_path(path, || CertificateDer::pem_file_iter(path)).and_then(Iterator::collect);
     let user_certs: Vec<_> = user_certs.map_err(|error| match error {
         pem::Error::Io(error) => unreadable(&error),
-        _ => unreadable(&invalid),
+        _ => unreadable(&INVALID_CERTIFICATE),
     })?;
     if user_certs.is_empty() {
         let text = format!("{} holds no certificate; expected a PEM file", path.display());
         return Err(ConnectionError(text));
     }
-    let mut roots = SYSTEM_ROOTS.clone();
-    for certificate in &user_certs {
-        roots.add(certificate.clone()).map_err(|_| unreadable(&invalid))?;
+    let (_, unusable) = RootCertStore::empty().add_parsable_certificates(user_certs.clone());
+    if unusable > 0 {
+        return Err(unreadable(&INVALID_CERTIFICATE));
     }
-    build_config(roots, user_certs)
+    Ok(user_certs.iter().map(|certificate| certificate.to_vec()).collect())
 }
 
-fn build_config(
-    roots: RootCertStore,
-    user_certs: Vec<CertificateDer<'static>>,
-) -> Result<Arc<ClientConfig>, ConnectionError> {
+fn build_config(certificates: &Certificates) -> Result<Arc<ClientConfig>, ConnectionError> {
+    let Certificates { system, user } = certificates;
+    let mut roots = RootCertStore::empty();
+    // Unparsable system CA certificates are skipped.
+    roots.add_parsable_certificates(system.iter().chain(user).map(|der| der.as_slice().into()));
+    let user_certs = user.iter().cloned().map(CertificateDer::from).collect();
     if roots.is_empty() {
         let text = "the system has no certificate authorities; name a file of them with --ca";
         return Err(ConnectionError(text.to_owned()));
@@ -237,9 +266,9 @@ mod tests {
 
     #[test]
     fn tls_config_is_shared_without_a_ca_file() {
-        match (load_config(None), load_config(None)) {
+        match (TlsConfigCache::new(None).load(), TlsConfigCache::new(None).load()) {
             (Ok(first), Ok(second)) => assert!(Arc::ptr_eq(&first, &second)),
-            (first, _) => assert!(SYSTEM_ROOTS.is_empty(), "{:?}", first.err()),
+            (first, _) => assert!(SYSTEM_CERTIFICATES.is_empty(), "{:?}", first.err()),
         }
     }
 
@@ -250,7 +279,7 @@ mod tests {
         let damaged = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         for (text, expected) in [("", "holds no certificate"), (damaged, "is damaged")] {
             std::fs::write(&path, text).unwrap();
-            let error = load_config(Some(&path)).unwrap_err().to_string();
+            let error = TlsConfigCache::new(Some(&path)).load().unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

@@ -1,6 +1,6 @@
 //! Narrows a rejected request, so that the parts that the relay allows can still be fetched.
 //!
-//! [`Knowledge::next_step`] decides and changes nothing; [`Knowledge::apply`] records the decision. Each step
+//! [`LearnedLimits::next_step`] decides and changes nothing; [`LearnedLimits::apply`] records the decision. Each step
 //! can be taken a bounded number of times, so a caller may ask again until it is told to give up.
 
 #[cfg(test)]
@@ -10,7 +10,7 @@ use std::slice;
 
 use zeolite_proto::{Filter, Kind};
 
-use super::{Knowledge, LiveForm};
+use super::{LearnedLimits, LiveForm};
 use crate::filter_chunks::List;
 use crate::kind_rules::{PRIVATE_KINDS, is_rare};
 use crate::refusal::{Refusal, Refused};
@@ -97,7 +97,7 @@ impl<'a> RejectedRequest<'a> {
     }
 }
 
-impl Knowledge {
+impl LearnedLimits {
     /// Decides how to change a request that the relay has rejected.
     pub fn next_step(&self, request: RejectedRequest<'_>, refused: &Refused) -> NextStep {
         let RejectedRequest { filters, chunks, .. } = request;
@@ -300,28 +300,11 @@ impl Knowledge {
     }
 }
 
-/// Parts of [`Knowledge::take_next_step`]. Each returns true if the [`lists`](Self::lists) have changed.
-impl Knowledge {
+/// Parts of [`LearnedLimits::take_next_step`]. Each returns true if the [`lists`](Self::lists) have changed.
+impl LearnedLimits {
     /// Applies the next step for a rejected query, without resorting to trial and error.
     pub fn narrow(&mut self, filters: &[Filter], piece: &Filter, refused: &Refused) -> bool {
         self.take_next_step(RejectedRequest::query(filters, piece), refused) != NextStep::GiveUp
-    }
-
-    /// Applies only a [trial-and-error](RejectedRequest::allows_trials) step.
-    pub fn narrow_by_trial(
-        &mut self,
-        filters: &[Filter],
-        piece: &Filter,
-        refused: &Refused,
-    ) -> bool {
-        self.guess_step(filters, piece, refused).inspect(|step| self.apply(step, refused)).is_some()
-    }
-
-    /// Applies only [`NextStep::SetKindsApart`], for the kinds mentioned or else the private ones.
-    pub fn set_kinds_apart(&mut self, filter: &Filter, refused: &Refused) -> bool {
-        self.try_isolate_suspect_kinds(filter, refused)
-            .inspect(|step| self.apply(step, refused))
-            .is_some()
     }
 }
 

@@ -6,7 +6,7 @@ use zeolite_proto::{EventId, FromRelay, KindClass};
 
 use super::missing_ok::RESEND_TIMEOUT;
 use super::{PendingEvent, RelayHealth, Upload, UploadEvent, UploadOutcome};
-use crate::client::{Asker, Client, Ending};
+use crate::client::{Client, Ending, Requester};
 use crate::refusal::{Refusal, Refused, is_duplicate_or_outdated, is_too_old, prefix};
 
 /// Rate-limited uploads are retried for this many times longer than requests. That is 80 minutes by
@@ -59,7 +59,7 @@ impl Upload {
             let kind = if is_final { Refusal::Final } else { Refusal::classify_ok(&text) };
             return self.on_rejected(pending, Refused::new(kind, text), client);
         }
-        client.note_answer(Asker::Upload, pending.sent_at, pending.bytes);
+        client.note_answer(Requester::Upload, pending.sent_at, pending.bytes);
         self.accepted_count += 1;
         self.throttle.on_response(pending.sent_at, client.now());
         if self
@@ -118,7 +118,7 @@ impl Upload {
         }
         let was_free = client.may_send();
         let Ending::Refused(Refused { kind, text }) =
-            client.judge(Asker::Upload, pending.sent_at, refused)
+            client.judge(Requester::Upload, pending.sent_at, refused)
         else {
             if was_free {
                 self.in_flight_max = (self.in_flight_max / 2).max(1);
@@ -132,7 +132,7 @@ impl Upload {
                 UploadOutcome::Failed(text)
             }
             _ => {
-                client.note_answer(Asker::Upload, pending.sent_at, 0);
+                client.note_answer(Requester::Upload, pending.sent_at, 0);
                 // A local plugin's rejection says nothing about the relay's rate limit either.
                 if matches!(prefix(&text), "invalid" | "policy") {
                     self.throttle.on_invalid(pending.sent_at, client.now());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use zeolite_proto::{Event, EventId};
 
 use super::{UploadLimits, UploadOutcome};
-use crate::client::{Asker, Client};
+use crate::client::{Client, Requester};
 use crate::pacer::Backoff;
 use crate::refusal::Refusal;
 
@@ -77,7 +77,7 @@ impl EphemeralSender {
         self.progress_at = now;
         let UploadOutcome::Refused(text) = outcome else {
             self.backoff.reset();
-            client.note_answer(Asker::Upload, now, 0);
+            client.note_answer(Requester::Upload, now, 0);
             return true;
         };
         let is_for_all = matches!(Refusal::classify_ok(text), Refusal::RateLimited | Refusal::Auth);

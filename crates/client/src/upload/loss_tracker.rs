@@ -7,7 +7,7 @@ use std::fmt;
 
 use zeolite_proto::EventId;
 
-use crate::learned_limits::Knowledge;
+use crate::learned_limits::LearnedLimits;
 
 /// A message size that nearly every relay accepts. If no limit is advertised, larger messages are
 /// sent in isolation until one of that size is acknowledged.
@@ -68,7 +68,7 @@ pub(super) struct LossTracker {
 }
 
 impl LossTracker {
-    pub(super) fn size_bound(&self, bytes: usize, known: &Knowledge) -> Option<SizeBound> {
+    pub(super) fn size_bound(&self, bytes: usize, known: &LearnedLimits) -> Option<SizeBound> {
         match (known.advertised_message_bytes_max(), self.smallest_oversized_bytes) {
             (Some(stated), _) if bytes > stated => Some(SizeBound::Stated(stated)),
             (_, Some(fatal)) if bytes >= fatal => Some(SizeBound::Found(fatal)),
@@ -76,12 +76,17 @@ impl LossTracker {
         }
     }
 
-    pub(super) fn is_size_untested(&self, bytes: usize, known: &Knowledge) -> bool {
+    pub(super) fn is_size_untested(&self, bytes: usize, known: &LearnedLimits) -> bool {
         known.advertised_message_bytes_max().is_none()
             && bytes > self.largest_acked_bytes.max(SAFE_MESSAGE_BYTES)
     }
 
-    pub(super) fn needs_isolation(&self, id: &EventId, bytes: usize, known: &Knowledge) -> bool {
+    pub(super) fn needs_isolation(
+        &self,
+        id: &EventId,
+        bytes: usize,
+        known: &LearnedLimits,
+    ) -> bool {
         self.is_size_untested(bytes, known)
             || self.losses.get(id).is_some_and(|losses| losses.in_batch >= BATCH_LOSSES_MAX)
     }

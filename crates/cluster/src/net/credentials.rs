@@ -23,7 +23,7 @@ impl<'a> Credentials<'a> {
                  or a whole .creds file from `nsc generate creds`"
             ))
         };
-        let lines = file.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim);
+        let lines = file.split(['\r', '\n']).map(str::trim);
         let lines: Vec<_> = lines.filter(|line| !line.is_empty()).collect();
         let section = |name: &str| {
             let is_start = |line: &&str| {
@@ -85,7 +85,7 @@ mod tests {
             for (lines, jwt) in [(&creds[..], Some(JWT)), (&creds[4..], None), (&creds[5..6], None)]
             {
                 let mut pick = |choices: &[&'static str]| *choices.choose(rng).unwrap();
-                let start = [pick(&["", "\u{feff}"]), pick(&["", "\n", " "])].concat();
+                let start = pick(&["", "\n", " "]).to_owned();
                 let between = pick(&["\n", "\r\n", "\r", "\n\n", " \r\n\t\r\n "]);
                 let file = start + &lines.join(between) + pick(&["", "\n", "\r\n", "\n\n "]);
                 let credentials = Credentials::parse(&file).unwrap();

@@ -3,18 +3,21 @@
 //! When a permission is missing, a request just times out and a subscription stays silent, so these
 //! errors are the only way to learn the cause.
 
-use std::collections::HashMap;
 use std::time::Instant;
 
 use async_nats::{Event, ServerError};
 use parking_lot::Mutex;
+use zeolite_proto::LogThrottle;
 
 use crate::limits::ERROR_LOG_INTERVAL;
 
-#[derive(Default)]
-pub(super) struct ServerErrorLog {
-    /// When each recent line was logged, for rate limiting: requests are retried twice a second.
-    logged: Mutex<HashMap<String, Instant>>,
+/// Logs each line once per interval, since requests are retried twice a second.
+pub(super) struct ServerErrorLog(Mutex<LogThrottle<String>>);
+
+impl Default for ServerErrorLog {
+    fn default() -> Self {
+        Self(Mutex::new(LogThrottle::new(1, ERROR_LOG_INTERVAL)))
+    }
 }
 
 impl ServerErrorLog {
@@ -27,13 +30,7 @@ impl ServerErrorLog {
     }
 
     fn should_log(&self, line: &str, now: Instant) -> bool {
-        let mut logged = self.logged.lock();
-        logged.retain(|_, at| now.duration_since(*at) < ERROR_LOG_INTERVAL);
-        let should_log = !logged.contains_key(line);
-        if should_log {
-            logged.insert(line.to_owned(), now);
-        }
-        should_log
+        self.0.lock().allows(line.to_owned(), now)
     }
 }
 

@@ -24,9 +24,9 @@ fn isolate(kinds: &[u16]) -> NextStep {
     SetKindsApart(kinds.iter().copied().map(Kind).collect())
 }
 
-/// Builds a `Knowledge` by applying each step with the rejection message that caused it.
-fn knowledge(steps: &[(NextStep, &str)]) -> Knowledge {
-    let mut knowledge = Knowledge::default();
+/// Builds a `LearnedLimits` by applying each step with the rejection message that caused it.
+fn knowledge(steps: &[(NextStep, &str)]) -> LearnedLimits {
+    let mut knowledge = LearnedLimits::default();
     steps.iter().for_each(|(step, text)| knowledge.apply(step, &refused(text)));
     knowledge
 }
@@ -110,7 +110,7 @@ fn narrowing_terminates_for_any_rejection() {
         RATE_LIMITED,
     ] {
         for filter in &filters {
-            let mut knowledge = Knowledge::default();
+            let mut knowledge = LearnedLimits::default();
             let ends = |_: &usize| {
                 let chunk = knowledge.lists().split(filter).remove(0);
                 let request = RejectedRequest::query(&filters, &chunk).allows_trials(true);
