@@ -257,6 +257,9 @@ impl Collector {
         let share = self.pool.share();
         let is_assigned = |host: &str| share.as_ref().is_none_or(|share| share(host));
         let had_caught_up = self.scheduler.has_caught_up();
+        if let Some(records) = self.records.as_ref().filter(|_| checks_removals) {
+            self.scheduler.set_store_revision(records.revision());
+        }
         self.scheduler.replan(
             self.now(),
             lists,

@@ -26,7 +26,8 @@
 //!
 //! - [`Mirror`] runs on Tokio, publishes its [`Progress`] and returns a [`Summary`].
 //! - [`Settings`] selects the direction, the filters, and more upstreams or people to collect.
-//! - Implement [`LocalStore`] for your database, or use `Db::sync` in `zeolite-db`, which has one.
+//! - `MirroredStore` in `zeolite-relay` is a ready-made [`LocalStore`] for both directions; see that
+//!   crate's `two_way` example. Implement the trait only for a database of your own.
 //! - A [`Pool`] shares connections and resource limits between mirrors.
 //! - [`Machine`] is the sync logic as a sans-IO state machine, for use with your own transport.
 
@@ -39,24 +40,20 @@ mod mirror;
 mod net;
 mod settings;
 
-#[doc(hidden)]
 pub use collector::PUBLIC_IDS_FILE;
 pub use limits::Limits;
-#[doc(hidden)]
 pub use machine::Horizon;
 pub use machine::{
     Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Machine,
-    PersonReport, PersonState, Phase, Progress, RecentIds, ReconcileError, ReconcileStep, Record,
-    RestoreReport, SetStep, Side, Summary, UpstreamReport, UpstreamState,
+    PersonReport, PersonState, Phase, Progress, QueryPurpose, RecentIds, ReconcileError,
+    ReconcileStep, Record, RestoreReport, SetStep, Side, Summary, UpstreamReport, UpstreamState,
 };
 pub use mirror::Mirror;
 pub use net::{
     Connection, HostShare, LocalSet, LocalStore, LoginSigner, Pool, Records, RecordsCopy, Target,
-    note_removal, stored_set,
+    note_removal, stored_set, visible_set,
 };
 pub use settings::{AuthAt, Budget, Direction, Inboxes, Mode, RestoreAnyway, Settings};
 pub use zeolite_client::{
-    AddressError, ConnectionError, Connector, Proxy, RelayAddress, RelayLimits, split_filter,
+    AddressError, ConnectionError, Connector, Environment, Proxy, RelayAddress, RelayLimits,
 };
-#[doc(hidden)]
-pub use zeolite_plugin as program;

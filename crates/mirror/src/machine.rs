@@ -19,6 +19,7 @@
 //! | `into_relay` | adapts the `--into` relay to act as the local side |
 //! | `set_check` | cross-checks a relay's NIP-77 set against `REQ` |
 //! | `transfers` | tracks events in flight, and why one side is missing an event |
+//! | `private_events` | decides what a mirror between two relays holds back |
 //! | `peer` | handles one relay's connection and requests |
 //! | `sync_state` | holds the state that is saved across restarts |
 //! | `results` | turns observations into progress reports and findings |
@@ -31,6 +32,7 @@ mod into_relay;
 mod limits;
 mod peer;
 mod plan;
+mod private_events;
 mod recent_ids;
 mod results;
 mod set_check;
@@ -44,14 +46,16 @@ use zeolite_client::RelayAddress;
 use zeolite_proto::EventId;
 
 pub use interface::{
-    ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, Side,
+    ComparisonId, Differences, Effect, Input, QueryPurpose, ReconcileError, ReconcileStep, SetStep,
+    Side,
 };
+pub(crate) use interface::{QUERY_BYTES_MAX, QueryResult};
 pub(crate) use peer::claims::Claims;
 pub(crate) use plan::filter_people::short_hash;
-#[doc(hidden)]
 pub use plan::horizon::Horizon;
 pub(crate) use plan::scope::Selection;
 pub(crate) use plan::span::Span;
+pub(crate) use private_events::may_authenticate;
 pub use recent_ids::RecentIds;
 pub use results::cause::Cause;
 pub use results::collection::{
@@ -66,14 +70,16 @@ use driver::schedule::Schedule;
 use driver::state_tracker::StateTracker;
 use into_relay::DestinationRelay;
 use peer::Peer;
+use plan::removals::RemovalScope;
 use plan::scope::Scope;
 use plan::strategy::Strategy;
 pub(crate) use plan::strategy::SyncSubject;
+use private_events::{HeldKinds, settings_for};
 use results::verdict::Evidence;
 use sync_state::coverage::Coverage;
 use transfers::Transfers;
 
-use crate::settings::Settings;
+use crate::settings::{Direction, Settings};
 
 /// The connection to the upstream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +145,7 @@ impl Machine {
         let strategy = Strategy::of_mirror(&settings);
         let mut peer = Peer::new(&settings, scope.clone(), jitter(seed));
         peer.set_strategy(&strategy);
+        peer.removal_filters = RemovalScope::live_filters(&settings, Direction::Down);
         if settings.dir.is_down() && !settings.is_one_shot() {
             peer.subscribe_live();
         }
@@ -169,10 +176,14 @@ impl Machine {
     }
 
     /// A mirror between two relays. The second one is [`Side::Into`].
+    /// Unless `settings.private` is set, it holds back private kinds, and reads without authenticating.
     pub fn between_relays(settings: Settings, seed: u32) -> Self {
-        let mut machine = Self::new(settings, seed);
-        let into = DestinationRelay::new(&machine.settings, &machine.scope, jitter(seed));
+        let mut machine = Self::new(settings_for(&settings, Side::From), seed);
+        let of_into = settings_for(&settings, Side::Into);
+        let into = DestinationRelay::new(&of_into, &machine.scope, jitter(seed));
         machine.transfers.has_store = false;
+        machine.transfers.held_kinds = HeldKinds::between_relays(&settings);
+        machine.settings.auth_key_file = settings.auth_key_file;
         machine.disable_digests();
         Self { into: Some(Box::new(into)), is_local_lost: true, ..machine }
     }
@@ -190,6 +201,11 @@ impl Machine {
     /// Whether to read from this side's socket. False while backpressure applies.
     pub fn wants_messages(&self, side: Side) -> bool {
         side == Side::Into || self.transfers.capacity().may_read_socket
+    }
+
+    /// Whether the machine uploads deletion or vanish requests that its filters do not match.
+    pub(crate) fn uploads_removals(settings: &Settings) -> bool {
+        RemovalScope::all(settings).iter().any(|scope| scope.direction.is_up())
     }
 
     /// Whether to read new local events. With `live_only`, a full upload queue would lose them.

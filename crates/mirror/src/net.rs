@@ -13,7 +13,7 @@ pub use connection::Connection;
 pub use pool::{HostShare, Pool};
 pub use records::{Records, RecordsCopy, note_removal};
 pub(crate) use store::READ_SLICE;
-pub use store::{LocalSet, LocalStore, stored_set};
+pub use store::{LocalSet, LocalStore, stored_set, visible_set};
 pub use worker::{LoginSigner, Target};
 
 pub(crate) use copy_counter::CopyCounter;

@@ -1,14 +1,14 @@
 //! The settings of one mirror: those of a `[[mirror]]` table, which are also flags of
 //! `zeolite-mirror`.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
 use zeolite_client::{Proxy, RelayAddress};
 use zeolite_proto::limits::CREATED_AT_MAX;
-use zeolite_proto::{Filter, PubKey, Timestamp};
+use zeolite_proto::{Filter, Kind, PubKey, Timestamp};
 use zeolite_settings::*;
 
 use crate::limits::Limits;
@@ -86,10 +86,12 @@ pub enum RestoreAnyway {
     Unread,
     /// A restore sends events that no relay is known to have served without authentication.
     Unconfirmed,
-    /// A restore skips all three checks.
+    /// A restore skips all checks.
     All,
     /// A restore sends lists that have lost most of the entries of an earlier version.
     Shrunk,
+    /// A restore sends replaceable events whose newer version may have been deleted or have expired.
+    Withdrawn,
 }
 
 impl RestoreAnyway {
@@ -100,6 +102,10 @@ impl RestoreAnyway {
 
     pub(crate) fn ignores_unread(self) -> bool {
         matches!(self, Self::Unread | Self::All)
+    }
+
+    pub(crate) fn sends_withdrawn(self) -> bool {
+        matches!(self, Self::Withdrawn | Self::All)
     }
 
     pub(crate) fn sends_shrunk_lists(self) -> bool {
@@ -127,11 +133,11 @@ pub struct Settings {
     blocked_relays: Vec<RelayAddress>, list(address());
     /// Republish the people's own public events to any of their write relays that are missing them.
     restore: bool = false, switch();
-    /// Safety check to skip when restoring: unread, unconfirmed, shrunk, all or none. "unread" restores even if a relay could not be read, "unconfirmed" also sends events not known to be readable without authentication, and "shrunk" also sends lists that have lost most of their entries.
+    /// Safety check to skip when restoring: unread, unconfirmed, shrunk, withdrawn, all or none. "unread" restores even if a relay could not be read, "unconfirmed" also sends events not known to be readable without authentication, "shrunk" lists that have lost most of their entries, and "withdrawn" events whose newer version may have been deleted or have expired.
     restore_anyway: RestoreAnyway = "none", one_of(&[
         ("none", RestoreAnyway::None), ("unread", RestoreAnyway::Unread),
         ("unconfirmed", RestoreAnyway::Unconfirmed), ("shrunk", RestoreAnyway::Shrunk),
-        ("all", RestoreAnyway::All)]);
+        ("withdrawn", RestoreAnyway::Withdrawn), ("all", RestoreAnyway::All)]);
     /// Allow relay lists to point to private, loopback or link-local IP addresses.
     allow_private: bool = false, switch();
     /// Name of the mirror in metrics and logs. Defaults to the first upstream's host, or "people", with a suffix if that name is taken.
@@ -141,6 +147,8 @@ pub struct Settings {
     /// Sync direction: down (from the upstream), up (to it) or both.
     dir: Direction = "down", one_of(&[
         ("down", Direction::Down), ("up", Direction::Up), ("both", Direction::Both)]);
+    /// Also upload private events, to a replica of your own. Otherwise a mirror sends only what an anonymous client may read, and so holds back private kinds and all events of a members-only relay.
+    private: Option<bool>, optional(switch());
     /// Mirror only events that match this filter. Every event is checked against it.
     filter: Filter = "{}", filter();
     /// Several filters, instead of one. An event is mirrored if it matches any of them.
@@ -186,6 +194,9 @@ pub struct Settings {
         dry_run: bool = false;
         /// The relays that the `nprofile` of a person names. They count if the person has no relay list.
         relay_hints: Vec<(PubKey, String)> = Vec::new();
+        /// The kinds that a mirror between two relays holds back unless `private` is set. With `None`, they
+        /// are all the [confidential](Kind::is_confidential) kinds. A store knows its own private kinds.
+        private_kinds: Option<BTreeSet<Kind>> = None;
         /// Bounds that tests lower.
         limits: Limits = Limits::default();
     }
@@ -260,6 +271,8 @@ pub(crate) enum PeopleConflict {
     Needs { setting: &'static str, other: &'static str },
     #[error("people cannot be combined with dir; to send their own events back, use restore")]
     Direction,
+    #[error("people cannot be combined with private; a restore never sends private events")]
+    Private,
     #[error(
         "people cannot be combined with live_only, which would skip their stored relay lists; to \
          limit the backfill, use since"
@@ -387,6 +400,8 @@ impl Settings {
         };
         if self.dir != Direction::Down {
             Err(PeopleConflict::Direction)
+        } else if self.sends_private() {
+            Err(PeopleConflict::Private)
         } else if self.live_only {
             Err(PeopleConflict::LiveOnly)
         } else if self.dry_run && !self.restore {
@@ -398,6 +413,11 @@ impl Settings {
         } else {
             Ok(())
         }
+    }
+
+    /// Whether uploads include the events that an anonymous client may not read.
+    pub fn sends_private(&self) -> bool {
+        self.private == Some(true)
     }
 
     /// The upstreams that the settings name: `urls`, or else `url`.

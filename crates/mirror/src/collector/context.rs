@@ -115,8 +115,9 @@ impl ContextReader {
     }
 
     fn add_references(&mut self, event: EventRef<'_>) {
-        // Skip decrypted messages: requesting their references would leak part of their content.
-        if !event.has_signature()
+        // Skip decrypted messages and protected notes: requesting their references would leak part of
+        // their content.
+        if event.is_restricted()
             || !self.own.templates.iter().any(|template| template.matches(event))
         {
             return;

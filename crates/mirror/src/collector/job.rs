@@ -26,6 +26,19 @@ pub(super) enum Task {
 }
 
 impl Task {
+    /// The name that identifies the task's sync state on disk. Changing it would orphan that state.
+    pub(super) fn saved_name(self) -> &'static str {
+        match self {
+            Self::Lookup => "Lookup",
+            Self::Collect => "Collect",
+            Self::Authors => "Authors",
+            Self::Context => "Context",
+            Self::Deletions => "Deletions",
+            Self::Confirm => "Confirm",
+            Self::Restore => "Restore",
+        }
+    }
+
     /// Whether the task downloads the people's lists or events, as opposed to follow-up work.
     pub(super) fn is_collection(self) -> bool {
         matches!(self, Self::Lookup | Self::Collect | Self::Authors)

@@ -3,15 +3,18 @@
 //! An event is *confirmed* as public only when a relay returns it for an unauthenticated query. Its
 //! kind, live delivery, presence in a NIP-77 set and this store's read policy prove nothing.
 
-use std::collections::BTreeSet;
+pub(super) mod withdrawn;
+
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use tokio::task::spawn_blocking;
-use zeolite_proto::{EventId, EventRef, Filter, PubKey, Timestamp};
+use zeolite_proto::{EventId, EventRef, Filter, PubKey, Seq, Timestamp};
 use zeolite_reconcile::{SetItem, SortedSet};
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
+use self::withdrawn::StillServed;
 use super::failure::LocalFailure;
 use super::list_history::ListHistory;
 use super::public_ids::PublicIds;
@@ -51,6 +54,8 @@ pub(super) struct WithheldEvents {
     pub unconfirmed: Vec<EventId>,
     pub unchecked_versions: Vec<EventId>,
     pub shrunk_lists: Vec<EventId>,
+    /// See [`OwnEvents::withdrawn`].
+    pub withdrawn: Vec<EventId>,
 }
 
 pub(super) struct OwnEvents {
@@ -60,6 +65,7 @@ pub(super) struct OwnEvents {
     pub templates: Vec<Filter>,
     pub public_ids: PublicIds,
     pub history: ListHistory,
+    still_served: StillServed,
 }
 
 impl OwnEvents {
@@ -70,6 +76,7 @@ impl OwnEvents {
             templates: settings.all_filters().to_vec(),
             public_ids: PublicIds::open(store.dir()),
             history: ListHistory::new(store.clone(), &settings.people),
+            still_served: StillServed::default(),
             store,
         }
     }
@@ -113,6 +120,11 @@ impl OwnEvents {
         }
     }
 
+    /// The events that a restore also withholds, because their author may have withdrawn them. Blocks.
+    pub(super) fn withdrawn(&self, anyway: RestoreAnyway) -> Result<HashSet<EventId>, ReadError> {
+        if anyway.sends_withdrawn() { Ok(HashSet::new()) } else { withdrawn::find(self) }
+    }
+
     /// Finds the matching events that a restore withholds. Blocks.
     pub(super) fn withheld_events(
         &self,
@@ -120,11 +132,13 @@ impl OwnEvents {
         anyway: RestoreAnyway,
     ) -> Result<WithheldEvents, ReadError> {
         let mut held = WithheldEvents::default();
+        let withdrawn = self.withdrawn(anyway)?;
         self.scan(filters, |event| match self.withhold_reason(event, anyway) {
             Some(WithholdReason::Private) => held.private += 1,
             Some(WithholdReason::Unconfirmed) => held.unconfirmed.push(event.id()),
             Some(WithholdReason::UncheckedVersion) => held.unchecked_versions.push(event.id()),
             Some(WithholdReason::ShrunkList) => held.shrunk_lists.push(event.id()),
+            None if withdrawn.contains(&event.id()) => held.withdrawn.push(event.id()),
             None => {}
         })?;
         Ok(held)
@@ -153,11 +167,21 @@ impl OwnEvents {
         filters: &[Filter],
         mut found: impl FnMut(EventRef<'_>),
     ) -> Result<(), ReadError> {
-        let every = |event: EventRef<'_>| {
-            found(event);
-            None::<()>
-        };
-        self.find_map(filters, every).map(drop)
+        self.scan_with_seqs(filters, |_, event| found(event))
+    }
+
+    /// Like [`Self::scan`], with each event's place in the arrival order.
+    pub(super) fn scan_with_seqs(
+        &self,
+        filters: &[Filter],
+        mut found: impl FnMut(Seq, EventRef<'_>),
+    ) -> Result<(), ReadError> {
+        let mut scan = Scan::of_everything(&self.store, filters);
+        scan.slice(now(), SliceBudget::UNLIMITED, &mut |seq, event| {
+            found(seq, event);
+            true
+        })?;
+        Ok(())
     }
 
     /// Like `Iterator::find_map`, over the stored events that match the filters. Blocks.

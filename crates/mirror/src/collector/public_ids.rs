@@ -3,7 +3,7 @@
 //! The file is an append-only allowlist. An event missing from it, through corruption or because
 //! another tool stored it, is not restored. See `docs/internals/store-format.md` for the format.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fs::{self, File, OpenOptions};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, ErrorKind, Write};
@@ -25,7 +25,8 @@ pub(super) struct PublicIds {
     /// `None` if the file cannot be used. The ids then last as long as the process.
     path: Option<PathBuf>,
     generation: String,
-    ids: RwLock<HashSet<EventId>>,
+    /// See [`Self::outlived_deletions`].
+    ids: RwLock<HashMap<EventId, u64>>,
     has_warned: AtomicBool,
 }
 
@@ -37,7 +38,7 @@ impl PublicIds {
             Ok((generation, ids)) => (Some(path), generation, ids),
             Err(error) => {
                 warn(&path, &error);
-                (None, new_generation(), HashSet::new())
+                (None, new_generation(), HashMap::new())
             }
         };
         Self { path, generation, ids: RwLock::new(ids), has_warned: AtomicBool::new(false) }
@@ -49,17 +50,36 @@ impl PublicIds {
     }
 
     pub(super) fn contains(&self, id: &EventId) -> bool {
-        self.ids.read().contains(id)
+        self.ids.read().contains_key(id)
+    }
+
+    /// How many later deletion requests of an unknown kind were stored when a relay was last found to
+    /// still serve the event. `None` if the event is not public.
+    pub(super) fn outlived_deletions(&self, id: &EventId) -> Option<u64> {
+        self.ids.read().get(id).copied()
+    }
+
+    /// Sets [`Self::outlived_deletions`] for events that are public. Blocks.
+    pub(super) fn set_outlived_deletions(&self, counts: &[(EventId, u64)]) {
+        self.ids.write().extend(counts.iter().copied());
+        self.save(counts.iter().map(|(id, count)| format!("\n{id} {count}")).collect());
     }
 
     /// Blocks until the ids are on disk.
     pub(super) fn add(&self, mut ids: Vec<EventId>) {
         let mut known = self.ids.write();
-        ids.retain(|id| known.insert(*id));
+        ids.retain(|id| !known.contains_key(id));
+        known.extend(ids.iter().map(|id| (*id, 0)));
         drop(known);
+        self.save(ids.iter().map(|id| format!("\n{id}")).collect());
+    }
+
+    /// Each of `lines` starts with its newline, so that a torn write cannot corrupt the next entry.
+    fn save(&self, lines: String) {
+        let append = |path| write_synced(OpenOptions::new().append(true).open(path)?, &lines);
         if let Some(path) = &self.path
-            && !ids.is_empty()
-            && let Err(error) = append(path, &ids)
+            && !lines.is_empty()
+            && let Err(error) = append(path)
             && !self.has_warned.swap(true, Ordering::Relaxed)
         {
             warn(path, &error);
@@ -77,7 +97,7 @@ fn new_generation() -> String {
     format!("{:016x}", RandomState::new().hash_one(()))
 }
 
-fn read_or_create(path: &Path) -> io::Result<(String, HashSet<EventId>)> {
+fn read_or_create(path: &Path) -> io::Result<(String, HashMap<EventId, u64>)> {
     // Several collectors of a process may start together.
     static OPENING: Mutex<()> = Mutex::new(());
     let _opening = OPENING.lock();
@@ -93,21 +113,19 @@ fn read_or_create(path: &Path) -> io::Result<(String, HashSet<EventId>)> {
     let file = OpenOptions::new().append(true).create(true).mode(0o600).open(path)?;
     inherit_owner(path);
     write_synced(file, &format!("{HEADER}{generation}"))?;
-    Ok((generation, HashSet::new()))
+    Ok((generation, HashMap::new()))
 }
 
 /// Returns the generation and the event ids, skipping malformed lines.
-fn parse(content: &[u8]) -> Option<(String, HashSet<EventId>)> {
+fn parse(content: &[u8]) -> Option<(String, HashMap<EventId, u64>)> {
     let text = String::from_utf8_lossy(content);
     let mut lines = text.lines();
     let generation = lines.next()?.strip_prefix(HEADER)?.to_owned();
-    Some((generation, lines.filter_map(|line| EventId::from_hex(line).ok()).collect()))
-}
-
-/// Writes the newline before each id, so that a torn write cannot corrupt the next entry.
-fn append(path: &Path, ids: &[EventId]) -> io::Result<()> {
-    let lines: Vec<String> = ids.iter().map(|id| format!("\n{id}")).collect();
-    write_synced(OpenOptions::new().append(true).open(path)?, &lines.concat())
+    let entry = |line: &str| {
+        let (id, outlived) = line.split_once(' ').unwrap_or((line, "0"));
+        Some((EventId::from_hex(id).ok()?, outlived.parse().ok()?))
+    };
+    Some((generation, lines.filter_map(entry).collect()))
 }
 
 fn write_synced(mut file: File, text: &str) -> io::Result<()> {
@@ -138,7 +156,8 @@ mod tests {
             PublicIds::open(dir.path()).add(vec![ids[0]]);
             let last = PublicIds::open(dir.path());
             assert_eq!(last.generation(), first.generation());
-            assert_eq!(*last.ids.read(), ids[..=kept_bytes / 65].iter().copied().collect());
+            let kept = ids[..=kept_bytes / 65].iter().map(|id| (*id, 0));
+            assert_eq!(*last.ids.read(), kept.collect());
         });
     }
 

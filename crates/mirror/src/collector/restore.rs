@@ -101,12 +101,16 @@ impl SendableEvents {
     fn find(own: &OwnEvents, settings: &Settings) -> Result<Self, ReadError> {
         let filters = settings.all_filters();
         let vanished = vanished_until(own, filters, &settings.url)?;
+        let withdrawn = own.withdrawn(settings.restore_anyway)?;
         let mut sendable = Self::default();
         own.scan(filters, |event| {
             let until = vanished.get(&event.pubkey());
             let has_vanished = event.kind() != Kind::VANISH
                 && until.is_some_and(|until| event.created_at() <= *until);
-            if has_vanished || own.withhold_reason(event, settings.restore_anyway).is_some() {
+            if has_vanished
+                || withdrawn.contains(&event.id())
+                || own.withhold_reason(event, settings.restore_anyway).is_some()
+            {
                 return;
             }
             sendable.all.push((event.id(), event.kind(), event.created_at()));

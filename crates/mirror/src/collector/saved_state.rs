@@ -1,7 +1,7 @@
 //! The collector's persistent state: each relay's connection failures and pubkey batches. Losing it
 //! costs extra connections and comparisons, but no events.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,9 @@ const REDIRECT_TTL_S: u64 = DAY_S;
 
 /// How long a relay's state is retained after it disappears from all lists.
 const UNUSED_RELAY_TTL_S: u64 = 14 * DAY_S;
+
+/// How long a former relay is left alone after it was read. The sync state expires as often.
+const FORMER_RELAY_PAUSE_S: u64 = 7 * DAY_S;
 
 /// Why connecting to a relay failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,14 +107,22 @@ pub(super) struct CollectorState {
     version: u32,
     /// Keyed by a hash of the URL, because the URL may contain a secret.
     relays: BTreeMap<String, SavedRelayState>,
-    /// Hashes that identify which of each person's former relays have been fully read.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub former: BTreeSet<u64>,
+    /// When each person's former relays were last read in full, by a hash of the relay and the person.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub former_read_at: BTreeMap<u64, u64>,
+    /// The store's revision during those reads.
+    #[serde(default)]
+    store_revision: String,
 }
 
 impl Default for CollectorState {
     fn default() -> Self {
-        Self { version: VERSION, relays: BTreeMap::new(), former: BTreeSet::new() }
+        Self {
+            version: VERSION,
+            relays: BTreeMap::new(),
+            former_read_at: BTreeMap::new(),
+            store_revision: String::new(),
+        }
     }
 }
 
@@ -132,8 +143,25 @@ impl CollectorState {
 
     /// Clears all backoffs and completed former relays, so that every relay is contacted again.
     pub(super) fn reset_relay_history(&mut self) {
-        self.former.clear();
+        self.former_read_at.clear();
         self.relays.values_mut().for_each(|relay| relay.failure = None);
+    }
+
+    /// Forgets the reads of former relays that are a week old. Returns whether there were any.
+    pub(super) fn expire_former_reads(&mut self, now: Duration) -> bool {
+        let before = self.former_read_at.len();
+        self.former_read_at.retain(|_, time| time.abs_diff(now.as_secs()) < FORMER_RELAY_PAUSE_S);
+        self.former_read_at.len() < before
+    }
+
+    /// Forgets all reads of former relays if the revision is new. Returns whether it is.
+    pub(super) fn set_store_revision(&mut self, revision: String) -> bool {
+        let is_new = revision != self.store_revision;
+        if is_new {
+            self.store_revision = revision;
+            self.former_read_at.clear();
+        }
+        is_new
     }
 
     pub(super) fn get(&self, url: &str) -> Option<&SavedRelayState> {

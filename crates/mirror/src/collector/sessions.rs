@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::job::Task;
-use super::own_events::OwnEvents;
+use super::own_events::{OwnEvents, withdrawn};
 use super::scheduler::{Action, JobId, Scheduler, SessionResult, SessionScope, SessionStart};
 use super::{confirm_public, restore};
 use crate::limits::Limits;
@@ -148,7 +148,7 @@ impl<S: LocalStore> Sessions<S> {
     }
 
     fn sync_state_name(&self, task: Task) -> String {
-        let name = format!("{task:?} {}", self.settings.name);
+        let name = format!("{} {}", task.saved_name(), self.settings.name);
         match &self.own {
             Some(own) if task == Task::Confirm => {
                 // `allow_private` changes which events count as public, so it gets its own state.
@@ -226,17 +226,28 @@ impl<S: LocalStore> Sessions<S> {
             session: Some(session),
         };
         let stop = CancellationToken::new();
+        let is_restore = self.settings.restore;
         let task = match (job.1, self.own.clone()) {
             (Task::Restore, own) => {
                 let own = own.expect("only people are restored");
                 self.tasks.spawn(restore::run_session(run, own, delivery, stop.clone()))
             }
             (Task::Deletions, Some(own)) => {
-                self.tasks.spawn(restore::reread_deletions(run, own, confirms, stop.clone()))
+                let check = side_session(&run);
+                let reading = restore::reread_deletions(run, own.clone(), confirms, stop.clone());
+                self.tasks.spawn(withdrawn::check_after(reading, check, own, true, stop.clone()))
             }
-            (Task::Confirm, Some(own)) if confirms => self
-                .tasks
-                .spawn(confirm_public::run_session(run, own, unless_confirmed, stop.clone())),
+            (Task::Confirm, Some(own)) if confirms => {
+                let check = side_session(&run);
+                let confirming =
+                    confirm_public::run_session(run, own.clone(), unless_confirmed, stop.clone());
+                if is_restore {
+                    self.tasks.spawn(confirming)
+                } else {
+                    let stop = stop.clone();
+                    self.tasks.spawn(withdrawn::check_after(confirming, check, own, false, stop))
+                }
+            }
             (_, Some(own)) if confirms => {
                 self.tasks.spawn(confirm_public::collect(run, own, stop.clone()))
             }
@@ -307,6 +318,33 @@ impl<S: LocalStore> Sessions<S> {
             scheduler.record_final_counts(&self.jobs[&task], summary.counts);
         }
         self.running.clear();
+    }
+}
+
+/// A one-shot session with the same relay, which shares no state with `run` and reports nothing.
+fn side_session<S>(run: &WorkerSetup<S>) -> WorkerSetup<S> {
+    let session = run.session.as_ref().map(|session| SessionOptions {
+        is_listed: session.is_listed,
+        is_essential: session.is_essential,
+        selection: None,
+        sync_state_name: None,
+        saves_sync_state: false,
+        copy_recorder: None,
+        delivery: None,
+        claims: Some(Arc::new(Claims::new(CONFIRMING_BYTES_MAX))),
+        on_caught_up: Box::new(|_| {}),
+    });
+    WorkerSetup {
+        upstream: run.upstream.clone(),
+        target: match &run.target {
+            Target::Store(store) => Target::Store(Arc::clone(store)),
+            Target::Relay(connector) => Target::Relay(connector.clone()),
+        },
+        settings: Settings { once: true, ..run.settings.clone() },
+        signer: run.signer.clone(),
+        progress: watch::Sender::new(Progress::default()),
+        pool: run.pool.clone(),
+        session,
     }
 }
 

@@ -1,7 +1,7 @@
 //! Runs the stages of one catch-up, and starts over with a new plan when it discovers a limit of the upstream.
 //!
 //! ```text
-//!   list check --> order check --> state check --> comparing (NIP-77)
+//!   list check --> order check --> state check --> removals --> comparing (NIP-77)
 //!     --windows left--> paginating --> uploading (by id) --> upload check --> privilege check
 //! ```
 
@@ -14,6 +14,7 @@ mod paginating;
 mod presence_check;
 mod privilege_check;
 mod refusals;
+mod removals;
 mod state_check;
 mod upload_check;
 mod uploading;
@@ -21,7 +22,7 @@ mod uploading;
 use std::collections::HashSet;
 use std::time::Duration;
 
-use zeolite_client::{Knowledge, ListLimits, Refusal, Refused, denies_negentropy, is_rare};
+use zeolite_client::{LearnedLimits, ListLimits, Refusal, Refused, denies_negentropy, is_rare};
 
 use self::comparing::{Comparing, SampleSizes};
 pub(super) use self::context::Context;
@@ -29,11 +30,13 @@ use self::context::ReplanReason;
 use self::list_check::ListCheck;
 use self::paginating::Paginating;
 use self::privilege_check::PrivilegeCheck;
+use self::removals::Removals;
 use self::state_check::StateCheck;
 use self::uploading::Uploading;
 use super::interface::{ComparisonId, StepResult};
 use super::peer::{DownloadEvent, PeerEvent};
 use super::plan::horizon::Cutoffs;
+use super::plan::removals::RemovalScope;
 use super::plan::scope::Scope;
 use super::plan::strategy::{CheckEffort, Strategy, SyncSubject};
 use super::plan::window::{Chunk, ChunkKey, Role, Window};
@@ -68,6 +71,7 @@ enum Stage {
     Lists(ListCheck),
     Order,
     State(Box<StateCheck>),
+    Removals,
     Comparing(Box<Comparing>),
     Paginating(Box<Paginating>),
     Uploading(Box<Uploading>),
@@ -80,6 +84,8 @@ pub(super) struct CatchUp {
     scope: Scope,
     jitter: f64,
     stage: Stage,
+    /// Also works between catch-ups.
+    pub removals: Removals,
     trigger: Trigger,
     /// The upstream's list limits when the windows were planned.
     planned_limits: ListLimits,
@@ -92,7 +98,7 @@ pub(super) struct CatchUp {
     /// How many times a transient failure has interrupted the list check in this catch-up.
     interrupted_checks: u32,
     /// The catch-up will be repeated, because a transient failure has interrupted the list check, or because the upstream
-    /// has lost events.
+    /// has lost events or relaxed its age limit.
     is_repeat_due: bool,
     /// The chunks of this catch-up, and the chunks completed since the last gap or audit.
     planned: Vec<ChunkKey>,
@@ -113,6 +119,7 @@ impl CatchUp {
             scope: if downloads_deletions { scope } else { scope.main_only() },
             jitter,
             stage: Stage::Idle,
+            removals: Removals::new(RemovalScope::all(settings)),
             trigger: Trigger::Initial,
             planned_limits: ListLimits::default(),
             no_negentropy: None,
@@ -142,6 +149,7 @@ impl CatchUp {
         self.completed.retain(|key| keys.contains(key));
         self.completed_paged.retain(|window| keys.contains(&window.chunk.key));
         self.scope = scope;
+        self.removals = Removals::default();
     }
 
     /// Whether the last catch-up succeeded. An unfinished [`Trigger::FilterChange`] does not reset this.
@@ -179,7 +187,7 @@ impl CatchUp {
     }
 
     /// Allows NIP-77 and rejected events to be retried.
-    pub(super) fn allow_retries(&mut self, known: &mut Knowledge) {
+    pub(super) fn allow_retries(&mut self, known: &mut LearnedLimits) {
         self.no_negentropy = None;
         self.last_retry_connection = 0;
         known.forget_no_negentropy();
@@ -206,6 +214,7 @@ impl CatchUp {
         if let Stage::Comparing(comparing) = &mut self.stage {
             comparing.cancel(ctx);
         }
+        self.removals.cancel();
         ctx.peer.cancel();
         self.stage = Stage::Idle;
     }
@@ -270,10 +279,14 @@ impl CatchUp {
     pub(super) fn pump(&mut self, ctx: &mut Context<'_>) -> bool {
         loop {
             let next = match &mut self.stage {
-                Stage::Idle => None,
+                Stage::Idle => {
+                    self.removals.pump(ctx);
+                    None
+                }
                 Stage::Lists(check) => check.pump(ctx.peer).then(|| self.check_sort_order(ctx)),
                 Stage::Order => ctx.peer.probe.is_idle().then(|| self.check_sync_state(ctx)),
-                Stage::State(check) => check.pump(ctx).then(|| self.start_comparing(ctx)),
+                Stage::State(check) => check.pump(ctx).then(|| self.start_removals(ctx)),
+                Stage::Removals => self.removals.pump(ctx).then(|| self.start_comparing(ctx)),
                 Stage::Comparing(comparing) => {
                     comparing.pump(ctx).map(|left| self.start_paginating(left, ctx))
                 }
@@ -283,6 +296,7 @@ impl CatchUp {
                 Stage::Uploading(uploading) => uploading.pump(ctx).then_some(Stage::VerifyUploads),
                 Stage::VerifyUploads => upload_check::pump(ctx).then(|| {
                     self.is_repeat_due |= upload_check::retry_after_loss(ctx);
+                    self.is_repeat_due |= upload_check::retry_after_relaxed_age_limit(ctx);
                     self.check_privileges(ctx)
                 }),
                 Stage::Privileges(_) => ctx.peer.probe.is_idle().then_some(Stage::Idle),
@@ -316,6 +330,14 @@ impl CatchUp {
         }
         let retries = self.last_retry_connection < ctx.transfers.counts.connections;
         Stage::State(Box::new(StateCheck::new(&self.windows(&[Role::Main]), retries, ctx)))
+    }
+
+    fn start_removals(&mut self, ctx: &mut Context<'_>) -> Stage {
+        if !self.removals.is_needed() {
+            return self.start_comparing(ctx);
+        }
+        self.removals.begin_pass(ctx);
+        Stage::Removals
     }
 
     fn start_comparing(&mut self, ctx: &mut Context<'_>) -> Stage {
@@ -393,6 +415,7 @@ impl CatchUp {
             effort = self.verification_effort(ctx.strategy);
         }
         ctx.coverage.inherit_from_parents(&windows, ctx.peer.wall());
+        ctx.coverage.expire(&windows, ctx.peer.wall());
         Stage::Paginating(Box::new(Paginating::new(
             windows,
             self.settings.dry_run,
@@ -525,6 +548,7 @@ impl CatchUp {
             | Stage::Lists(_)
             | Stage::Order
             | Stage::State(_)
+            | Stage::Removals
             | Stage::VerifyUploads
             | Stage::Privileges(_) => {}
         }

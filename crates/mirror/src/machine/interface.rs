@@ -19,7 +19,7 @@ pub enum Side {
     Into,
 }
 
-/// Identifies one set comparison. A machine never reuses an id.
+/// Identifies one set comparison or local query. A machine never reuses an id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ComparisonId(pub u64);
 
@@ -51,6 +51,8 @@ pub enum Input {
         /// `bytes_max` was reached.
         found: Vec<Option<Event>>,
     },
+    /// The response to [`Effect::QueryLocal`].
+    LocalMatches { id: ComparisonId, result: QueryResult },
     /// A new local event. See [`Effect::FollowLocal`].
     LocalLive(Event),
     /// The response to [`Effect::SignLogin`]: the event's id, and the event as JSON.
@@ -65,7 +67,23 @@ pub enum Input {
     Stop,
 }
 
-/// Why a comparison ended without a result.
+/// The most record bytes in the result of a query. With more, it fails as too large.
+pub(crate) const QUERY_BYTES_MAX: usize = 16 << 20;
+
+pub(crate) type QueryResult = Result<Vec<Event>, ReconcileError>;
+
+/// What a query's events are needed for, which decides whether it may return private events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum QueryPurpose {
+    /// Deletion or vanish requests to copy to the other side.
+    Requests,
+    /// Copied events, whose ids and event addresses are sent to the other side to find their requests.
+    Copy,
+    /// The targets of requests. Nothing about these events is sent.
+    Targets,
+}
+
+/// Why a comparison or a query ended without a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReconcileError {
     /// The set is too large. A smaller time window may succeed.
@@ -79,6 +97,10 @@ pub enum ReconcileError {
 }
 
 impl ReconcileError {
+    pub(crate) fn too_many_matches() -> Self {
+        Self::TooLarge(format!("more than {} MiB of events match", QUERY_BYTES_MAX >> 20))
+    }
+
     pub(super) fn into_text(self) -> String {
         let (Self::TooLarge(text)
         | Self::Busy(text)
@@ -107,7 +129,10 @@ pub enum Effect {
         /// Stop after the event that brings the total record size to this many bytes.
         bytes_max: usize,
     },
-    /// From now on pass new local events that match the mirror's filter as [`Input::LocalLive`].
+    /// Read the local events that match the filter: the newest, if it has a `limit`.
+    QueryLocal { id: ComparisonId, filter: Filter, purpose: QueryPurpose },
+    /// From now on pass new local events that match the mirror's filter, or that are deletion or vanish
+    /// requests, as [`Input::LocalLive`].
     FollowLocal,
     /// Sign a NIP-42 auth event for this challenge. Emitted only if a key is configured.
     SignLogin { challenge: Box<str> },
@@ -138,12 +163,14 @@ pub struct Differences {
     pub have: Vec<EventId>,
     /// Ids that only the upstream has.
     pub need: Vec<EventId>,
+    /// How many of the upstream's events the local side has, but keeps out of its set. They are not in `need`.
+    pub hidden: usize,
 }
 
 impl From<zeolite_reconcile::Progress> for Differences {
     fn from(progress: zeolite_reconcile::Progress) -> Self {
         let ids = |ids: Vec<[u8; 32]>| ids.into_iter().map(EventId).collect();
-        Self { next: progress.next, have: ids(progress.have), need: ids(progress.need) }
+        Self { next: progress.next, have: ids(progress.have), need: ids(progress.need), hidden: 0 }
     }
 }
 

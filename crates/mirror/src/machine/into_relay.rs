@@ -14,9 +14,11 @@ use super::interface::{
     ComparisonId, Differences, Effect, Input, ReconcileError, ReconcileStep, SetStep, StepResult,
 };
 use super::limits::{LISTED_IDS_MAX, RECENT_IDS_MAX};
+use super::peer::query::Query;
 use super::peer::{
     Capacity, DownloadEvent, PageEvent, PagerOptions, Past, Peer, PeerEvent, SessionEvent,
 };
+use super::plan::removals::RemovalScope;
 use super::plan::scope::Scope;
 use super::plan::strategy::Strategy;
 use super::plan::window::{EventKey, Role, Window};
@@ -25,7 +27,7 @@ use super::results::verdict::Observation;
 use super::set_check::{SetCheck, SetVerdict};
 use super::transfers::read_back::ReadBack;
 use super::transfers::{IngestQueue, deleted_as_superseded, rejection_label};
-use crate::settings::Settings;
+use crate::settings::{Direction, Settings};
 
 /// Consecutive connections without progress that are retried transparently. After that, the machine
 /// gets `LocalLost`.
@@ -85,6 +87,7 @@ pub(super) struct DestinationRelay {
     comparison: Option<Comparison>,
     /// Pending list comparisons, processed one at a time.
     lists: VecDeque<List>,
+    query: Option<(ComparisonId, Query)>,
     /// Events whose upload failed. They are not resent before the next audit.
     failed: RecentIds,
     outcomes: Vec<(EventId, Outcome)>,
@@ -95,6 +98,7 @@ pub(super) struct DestinationRelay {
 impl DestinationRelay {
     pub(super) fn new(settings: &Settings, scope: &Scope, jitter: f64) -> Self {
         let mut peer = Peer::new(settings, scope.main_only(), jitter);
+        peer.removal_filters = RemovalScope::live_filters(settings, Direction::Up);
         peer.set_strategy(&Strategy::of_mirror(settings));
         Self {
             peer,
@@ -111,6 +115,7 @@ impl DestinationRelay {
             is_following: false,
             comparison: None,
             lists: VecDeque::new(),
+            query: None,
             failed: RecentIds::new(RECENT_IDS_MAX),
             outcomes: Vec::new(),
             read: Vec::new(),
@@ -165,6 +170,7 @@ impl DestinationRelay {
         if self.is_lost {
             self.comparison = None;
             self.lists.clear();
+            self.query = None;
             self.peer.cancel_all();
             self.flush();
         }
@@ -205,6 +211,11 @@ impl DestinationRelay {
                 let unread = ids.into_iter().filter(|id| !self.peer.download.push(*id));
                 self.read.extend(unread.map(|id| (id, None)));
             }
+            Effect::QueryLocal { id, filter, .. } => {
+                // Any list that is still pending belongs to a cancelled catch-up.
+                self.lists.clear();
+                self.query = Some((id, Query::start(filter, &mut self.peer)));
+            }
             Effect::Reconcile { id, step } => self.reconcile(id, step),
             Effect::EndReconcile => {
                 self.comparison = None;
@@ -218,6 +229,10 @@ impl DestinationRelay {
         self.peer.client.set_now(now);
         loop {
             self.check_set();
+            if let Some((id, query)) = self.query.take_if(|_| self.peer.paging.is_idle()) {
+                let result = query.finish();
+                self.events.push_back(DestinationEvent::Input(Input::LocalMatches { id, result }));
+            }
             self.compare_lists();
             self.peer.pump(self.capacity);
             if !self.handle_peer_events() {
@@ -280,7 +295,10 @@ impl DestinationRelay {
                 self.handle_upload_outcome(id, fate)
             }
             PeerEvent::Lookup(event) => self.read_back.handle_lookup(event),
-            PeerEvent::Page(event) => self.handle_page(event),
+            PeerEvent::Page(event) => match &mut self.query {
+                Some((_, query)) => query.handle(event, &mut self.peer),
+                None => self.handle_page(event),
+            },
             PeerEvent::Session(event) => self.handle_session(event),
             PeerEvent::ProbeResult(probed) => match &mut self.comparison {
                 Some(Comparison { check: Some(check), .. }) => {
@@ -445,7 +463,7 @@ impl DestinationRelay {
                     }
                     Ok(progress) => {
                         // This response is the `--into` relay's, so `have` and `need` are swapped.
-                        let Differences { next, have, need } = progress.into();
+                        let Differences { next, have, need, .. } = progress.into();
                         comparison.found.need.extend(have);
                         comparison.found.have.extend(need);
                         self.return_to_machine(next);

@@ -15,6 +15,7 @@ mod live_subscriptions;
 mod operations;
 mod paging;
 mod probe;
+pub(super) mod query;
 mod receive;
 mod session;
 
@@ -22,8 +23,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use zeolite_client::{
-    Action, Asker, Client, Knowledge, ReconnectPolicy, Refusal, RelayLimits, RelayRole, Upload,
-    UploadEvent, UploadLimits, wire,
+    Action, Client, LearnedLimits, ReconnectPolicy, Refusal, RelayLimits, RelayRole, Requester,
+    Upload, UploadEvent, UploadLimits, wire,
 };
 use zeolite_proto::{Event, EventId, Filter, PubKey, Timestamp};
 
@@ -110,6 +111,8 @@ pub(super) struct Peer {
     pub paging: Paging,
     pub upload: Upload,
     pub scope: Scope,
+    /// Live filters for the requests that are copied only if they remove an event.
+    pub removal_filters: Vec<Filter>,
     pub has_key: bool,
     waiting_ids_max: usize,
     pub reconnect_policy: ReconnectPolicy,
@@ -146,8 +149,8 @@ impl Peer {
             tail: Tail::new(jitter),
             probe: Probe::default(),
             session: Session::default(),
-            download: Download::new(Asker::Download, limits),
-            lookup: Download::new(Asker::Lookup, limits),
+            download: Download::new(Requester::Download, limits),
+            lookup: Download::new(Requester::Lookup, limits),
             rejects_ids_only: false,
             paging: Paging::new(limits),
             upload: Upload::new(
@@ -160,6 +163,7 @@ impl Peer {
             )
             .ignoring_age_cutoffs(settings.full),
             scope,
+            removal_filters: Vec::new(),
             has_key,
             waiting_ids_max: limits.waiting_ids_max,
             reconnect_policy,
@@ -207,11 +211,11 @@ impl Peer {
         self.effects.push_back(next);
     }
 
-    pub(super) fn known(&self) -> &Knowledge {
+    pub(super) fn known(&self) -> &LearnedLimits {
         self.client.known()
     }
 
-    pub(super) fn known_mut(&mut self) -> &mut Knowledge {
+    pub(super) fn known_mut(&mut self) -> &mut LearnedLimits {
         self.client.known_mut()
     }
 
@@ -337,7 +341,7 @@ impl Peer {
             let windows = self.scope.windows(Role::Main, self.known().lists());
             if let Some(window) = windows.first() {
                 let filter = auth_trigger::minimal_filter(&window.chunk.filter, self.wall());
-                self.client.ask(Asker::LoginPrompt, &[filter]);
+                self.client.ask(Requester::LoginPrompt, &[filter]);
             }
         }
         // Suspend the idle timeout while backpressure keeps the socket from being read.

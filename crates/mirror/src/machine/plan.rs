@@ -2,6 +2,7 @@
 
 pub(super) mod filter_people;
 pub(super) mod horizon;
+pub(super) mod removals;
 pub(super) mod scope;
 pub(super) mod span;
 pub(super) mod strategy;

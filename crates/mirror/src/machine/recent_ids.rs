@@ -59,6 +59,11 @@ impl RecentIds {
         self.young.len() + self.old.len()
     }
 
+    /// Whether the next new id evicts others.
+    pub(super) fn is_full(&self) -> bool {
+        self.young.len() >= self.generation_max && !self.old.is_empty()
+    }
+
     /// Expires ids between one and two `kept` periods after insertion. Call it periodically, with
     /// `now` from a monotonic clock.
     pub fn forget_after(&mut self, kept: Duration, now: Duration) {

@@ -2,5 +2,7 @@
 
 pub(super) mod cause;
 pub(super) mod collection;
+mod continuation;
 pub(super) mod progress;
 pub(super) mod verdict;
+mod wire;

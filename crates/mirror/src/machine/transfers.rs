@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zeolite_client::is_too_old;
-use zeolite_proto::{Event, EventId, Outcome, Prefix, Timestamp};
+use zeolite_proto::{Event, EventId, Outcome, Prefix, StorageLimit, Timestamp};
 
 use self::ingest_queue::Entry;
 pub(super) use self::ingest_queue::{IngestQueue, Origin};
@@ -24,6 +24,8 @@ use super::peer::claims::Claimant;
 use super::peer::{Capacity, Peer};
 use super::plan::horizon::Horizon;
 use super::plan::scope::Scope;
+use super::plan::span::Span;
+use super::private_events::HeldKinds;
 use super::results::progress::Counts;
 use super::results::verdict::Observation;
 use super::sync_state::rejections::Rejected;
@@ -42,6 +44,7 @@ pub(super) struct Transfers {
     pub direction: Direction,
     /// False if a second relay is the local side.
     pub has_store: bool,
+    pub held_kinds: HeldKinds,
     /// How far back the store accepts events, if it tells.
     pub horizon: Option<Horizon>,
     is_dry_run: bool,
@@ -77,6 +80,7 @@ impl Transfers {
             scope,
             direction: settings.dir,
             has_store: true,
+            held_kinds: HeldKinds::None,
             horizon: None,
             is_dry_run: settings.dry_run,
             is_live_only: settings.live_only,
@@ -193,6 +197,20 @@ impl Transfers {
         self.has_invalid || has_rejections || uploads > 0
     }
 
+    /// Marks the event if it must not be passed on in either direction, and returns whether it did.
+    pub(super) fn hold_back(&mut self, event: &Event) -> bool {
+        let is_held = self.held_kinds.contain(event.kind());
+        if is_held {
+            self.ledger.mark(&event.id(), Mark::HeldBack);
+        }
+        is_held
+    }
+
+    /// Whether events are sent to a relay: the upstream, or the `--into` relay.
+    pub(super) fn is_sending(&self) -> bool {
+        self.direction.is_up() || !self.has_store
+    }
+
     pub(super) fn is_withheld(&self, id: &EventId) -> bool {
         self.ledger.has(id, Mark::Withheld)
     }
@@ -268,9 +286,19 @@ impl Transfers {
             }
             return false;
         }
+        if self.hold_back(&event) {
+            self.release(id);
+            return true;
+        }
         self.record_present(&id);
         self.record_served(&event);
+        let is_in_flood = self.ledger.flood_dates.closed.covers(Span::second(event.created_at().0));
         let is_known = match origin {
+            Origin::Fetched | Origin::Paged(_) if is_in_flood => {
+                self.ledger.mark(&id, Mark::Skipped);
+                self.release(id);
+                true
+            }
             Origin::Fetched => false,
             Origin::Paged(_) => self.is_dry_run || self.ledger.is_rejected_locally(&id),
             // A live event has been downloaded anyway, and the reason for an earlier rejection may be gone.
@@ -301,6 +329,17 @@ impl Transfers {
         true
     }
 
+    /// Queues a deletion or vanish request that is out of scope, but removes a local event.
+    pub(super) fn receive_removal(&mut self, request: Event) {
+        if !self.ledger.is_rejected_locally(&request.id()) && !self.inbox.contains(&request.id()) {
+            self.counts.received += 1;
+            if self.direction.is_up() {
+                self.ledger.record_received(&request.id());
+            }
+            self.inbox.push(request, Origin::Fetched);
+        }
+    }
+
     /// Records an ingest outcome. `None` if the event wasn't pending, or its retry was rejected.
     pub(super) fn record_ingested(
         &mut self,
@@ -316,7 +355,15 @@ impl Transfers {
             }
             self.ledger.blocked_sample.record_passed(id);
         }
-        let rejected = Rejected { id: *id, kind: entry.kind, created_at: entry.created_at };
+        let rejected = Rejected {
+            id: *id,
+            author: entry.author,
+            kind: entry.kind,
+            created_at: entry.created_at,
+        };
+        if *outcome == Outcome::Stored {
+            self.ledger.unmark(id, Mark::OverBudget);
+        }
         let may_return = self.horizon.as_ref().is_some_and(|it| it.readmits_evicted(entry.kind));
         let counts = &mut self.counts;
         let (count, mark) = match outcome {
@@ -360,19 +407,22 @@ impl Transfers {
             _ => rejection_text(outcome).unwrap_or_default(),
         };
         let is_ahead = (wall.0..wall.0 + NEAR_FUTURE_S).contains(&event.created_at);
-        // A plugin's `invalid:` arrives as `Blocked`. Its age limit may change without notice.
-        let is_of_plugin = matches!(outcome, Outcome::Blocked(it) if it.prefix != Prefix::Blocked);
-        let is_too_old = is_too_old(&text) && !is_of_plugin;
+        let limit = outcome.limit();
         if !self.has_store && event.is_early(wall) {
             self.ledger.mark(&event.id, Mark::Early);
-        } else if is_rate_limited(outcome) || (is_ahead && matches!(outcome, Outcome::Invalid(_))) {
+        } else if is_throttled(outcome) || (is_ahead && matches!(outcome, Outcome::Invalid(_))) {
             self.ledger.mark(&event.id, Mark::Skipped);
             self.postponed.get_or_insert((text, 0)).1 += 1;
-        } else if is_too_old && self.horizon.is_some() {
+        } else if limit == Some(StorageLimit::Budget) {
+            self.ledger.mark_over_budget(event, &text, wall);
+        } else if limit == Some(StorageLimit::Retention) && self.horizon.is_some() {
             // The horizon shows when the rules change, so no sample is needed.
             self.ledger.mark_with_reason(&event.id, Mark::TooOldHere, &text);
         } else {
-            let mark = if is_too_old && !self.has_store { Mark::TooOldHere } else { Mark::Blocked };
+            // Only the `--into` relay's message can tell that an event is too old for it.
+            let is_lasting =
+                !self.has_store && is_too_old(&text) && self.ledger.add_age_probe(event);
+            let mark = if is_lasting { Mark::TooOldHere } else { Mark::Blocked };
             self.ledger.mark_with_reason(&event.id, mark, &text);
             self.ledger.blocked_sample.add(event, &text, wall);
         }
@@ -389,7 +439,7 @@ pub(super) fn rejection_text(outcome: &Outcome) -> Option<String> {
     }
 }
 
-/// Whether the local side rate-limited the event. The next catch-up fetches it again.
-pub(super) fn is_rate_limited(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Blocked(reason) if reason.prefix == Prefix::RateLimited)
+/// Whether the local side rejected the event only for the moment. The next catch-up fetches it again.
+pub(super) fn is_throttled(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Blocked(it) if it.prefix == Prefix::RateLimited && it.limit.is_none())
 }

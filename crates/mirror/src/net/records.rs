@@ -7,9 +7,8 @@
 mod keeper;
 mod removals;
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -17,7 +16,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use zeolite_proto::Seq;
-use zeolite_store::{ReadError, Store, create_private_dir, inherit_owner};
+use zeolite_store::{ReadError, Store, create_private_dir, create_private_file};
 
 pub(super) use self::keeper::SyncStatePersister;
 pub use self::removals::note_removal;
@@ -63,6 +62,13 @@ impl Records {
 
     pub(crate) fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// A string that changes with the store's rules, and when events are removed by hand. Blocks.
+    pub(crate) fn revision(&self) -> String {
+        let journal_bytes =
+            removals::read_after(&self.dir(), u64::MAX).map_or(0, |(_, bytes)| bytes);
+        format!("{} {journal_bytes}", self.rules.digest)
     }
 
     /// Reads a file in the sync state directory, where it is also backed up and expired. Blocks.
@@ -155,10 +161,7 @@ fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
     static WRITING: Mutex<()> = Mutex::new(());
     let _writing = WRITING.lock();
     let fresh = path.with_extension("new");
-    let mut options = OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&fresh)?;
-    inherit_owner(&fresh);
-    file.write_all(content)?;
+    create_private_file(&fresh)?.write_all(content)?;
     fs::rename(&fresh, path)
 }
 
@@ -223,7 +226,6 @@ impl RecordsCopy {
     }
 
     /// Like [`Self::write`], but lets the caller `open` the original journal, as another user.
-    #[doc(hidden)]
     pub fn write_with(
         self,
         store_dir: &Path,

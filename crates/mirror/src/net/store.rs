@@ -1,5 +1,7 @@
 //! The [`LocalStore`] trait, and the worker that runs store operations in the background.
 
+mod query;
+
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +29,9 @@ pub(crate) const READ_SLICE: SliceBudget =
     SliceBudget { time_max: Duration::from_millis(20), ..SliceBudget::UNLIMITED };
 
 /// The local event store that a mirror downloads into and uploads from.
+///
+/// A mirror uploads whatever `set`, `fetch` and `follow` show it. Unless
+/// [`Settings::sends_private`](crate::Settings::sends_private), they must leave out private events.
 pub trait LocalStore: Send + Sync + 'static {
     /// Queues events for storage in order, waiting while the queue is full. The inner future
     /// resolves to one outcome per event, in order, once all are rejected or durably stored.
@@ -60,7 +65,6 @@ pub trait LocalStore: Send + Sync + 'static {
 
     /// How far back the store accepts events. With `None`, the mirror keeps the previous value. If there
     /// never was one, it fetches even old events again every week. Called every second.
-    #[doc(hidden)]
     fn horizon(&self) -> Option<Horizon> {
         None
     }
@@ -76,9 +80,14 @@ pub trait LocalStore: Send + Sync + 'static {
         None
     }
 
+    /// Whether only authenticated clients may read the store. A mirror then sends no event addresses
+    /// to the upstream when it searches for deletion requests.
+    fn is_members_only(&self) -> bool {
+        false
+    }
+
     /// Called before submitting history that the store used to reject. The result is dropped once those
     /// events have their outcomes.
-    #[doc(hidden)]
     fn begin_backfill(&self) -> Option<Box<dyn Send>> {
         None
     }
@@ -106,9 +115,18 @@ pub fn stored_set(
     filter: &Filter,
     now: impl Fn() -> Timestamp + Send + 'static,
 ) -> Result<LocalSet, ReconcileError> {
+    visible_set(store, filter, &Viewer::of_everything().remote().into(), now)
+}
+
+/// Like [`stored_set`], with only the events that `viewer` may read.
+pub fn visible_set(
+    store: &Store,
+    filter: &Filter,
+    viewer: &Arc<Viewer>,
+    now: impl Fn() -> Timestamp + Send + 'static,
+) -> Result<LocalSet, ReconcileError> {
     let failed = |error: ReadError| ReconcileError::Failed(error.to_string());
-    let viewer = Viewer::of_everything().remote().into();
-    let options = SetOptions { viewer: &viewer, items_max: SET_ITEMS_MAX };
+    let options = SetOptions { viewer, items_max: SET_ITEMS_MAX };
     match store.reconcile_set(filter, options) {
         ReconcileSet::Live(set) => Ok(Box::new(move |step| {
             let view = set.view(now()).map_err(failed)?;
@@ -205,6 +223,9 @@ impl<S: LocalStore> StoreWorker<S> {
                     Input::LocalEvents { ids, found }
                 });
             }
+            Effect::QueryLocal { id, filter, purpose } => self.spawn(0, move |store, _| {
+                Input::LocalMatches { id, result: query::run(store, &filter, purpose) }
+            }),
             Effect::FollowLocal => {
                 if let Some(followed) = self.followed.take() {
                     self.store.follow(self.filter.clone(), followed);

@@ -9,15 +9,15 @@
 //! To the machine, the plugin's rejections look like the upstream's. Only an `accept` lets an event pass.
 
 use std::collections::{HashMap, VecDeque};
+use std::mem;
 use std::thread::{self, JoinHandle};
 use std::time::UNIX_EPOCH;
-use std::{io, mem};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use serde::Deserialize;
 use tokio::sync::mpsc;
-use zeolite_plugin::{Decision, Runner, check_command};
-use zeolite_policy::{FailMode, Rules, Ruling, push_stored_question};
+use zeolite_plugin::{Decision, PluginVerdict, Runner, push_stored_question};
+use zeolite_policy::{FailMode, Rules};
 use zeolite_proto::{EventId, FromRelay, Timestamp};
 
 use crate::machine::Input;
@@ -153,9 +153,9 @@ impl UpPolicy {
             return;
         };
         match (ruling, failure) {
-            (Ruling::Accept, _) => self.verdicts.push(Verdict::Pass(message)),
+            (PluginVerdict::Accept, _) => self.verdicts.push(Verdict::Pass(message)),
             (_, Some(why)) => self.reject(id, plugin_error(why)),
-            (Ruling::Reject(reason), None) if response.is_empty() => {
+            (PluginVerdict::Reject(reason), None) if response.is_empty() => {
                 self.reject(id, format!("policy: {}", reason.text));
             }
             (_, None) => self.reject(id, format!("policy: {}", plugin_message(response))),
@@ -189,15 +189,6 @@ fn serve(mut runner: Runner, inbox: &Receiver<Request>, decided: &mpsc::Unbounde
     }
 }
 
-impl Settings {
-    /// Fails if the program that `up_plugin` names cannot be started. The program is not run, so a command that begins
-    /// with shell syntax always passes.
-    pub fn check_up_plugin(&self) -> io::Result<()> {
-        let checked = self.up_plugin.as_deref().map_or(Ok(()), check_command);
-        checked.map_err(|why| io::Error::other(format!("up_plugin cannot be started: {why}")))
-    }
-}
-
 fn plugin_error(why: &str) -> String {
     format!("error: the write policy plugin {why}")
 }
@@ -214,7 +205,7 @@ fn event_id(json: &str) -> Option<EventId> {
     EventId::from_hex(serde_json::from_str::<WithId<'_>>(json).ok()?.id).ok()
 }
 
-/// The `msg` of a response, on one line. A [`Ruling`] holds only the text for clients, with a prefix that the plugin
+/// The `msg` of a response, on one line. A [`PluginVerdict`] holds only the text for clients, with a prefix that the plugin
 /// may not have written.
 fn plugin_message(answer: &[u8]) -> String {
     let answer: serde_json::Value = serde_json::from_slice(answer).unwrap_or_default();

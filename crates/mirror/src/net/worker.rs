@@ -28,7 +28,7 @@ use super::store::{LocalStore, StoreWorker};
 use super::up_policy::{UpPolicy, Verdict};
 use crate::machine::{
     Claims, Counts, Effect, End, Input, Machine, Phase, Progress, RecentIds, Selection,
-    SharedDelivery, Side, Summary, SyncSubject,
+    SharedDelivery, Side, Summary, SyncSubject, may_authenticate,
 };
 use crate::settings::Settings;
 
@@ -153,9 +153,14 @@ impl<S: LocalStore> WorkerSetup<S> {
         // Seeds the jitter, so that mirrors do not reconnect in lockstep.
         let seed = RandomState::new().hash_one(()) as u32;
         let up_policy = UpPolicy::new(&self.settings);
-        let connect = |connector| match &self.pool {
+        let is_store = matches!(self.target, Target::Store(_));
+        let signer_at = |side| {
+            self.signer.as_ref().filter(|_| is_store || may_authenticate(&self.settings, side))
+        };
+        let (upstream_signer, relay_signer) = (signer_at(Side::From), signer_at(Side::Into));
+        let connect = |connector, signer: Option<&LoginSigner>| match &self.pool {
             Some(pool) => {
-                let login = self.signer.as_ref().map(signer_pubkey).unwrap_or_default();
+                let login = signer.map(signer_pubkey).unwrap_or_default();
                 Connection::from_client(pool.connections().join(connector, &login))
             }
             None => Connection::new(connector, true),
@@ -164,7 +169,7 @@ impl<S: LocalStore> WorkerSetup<S> {
             Target::Store(store) => {
                 // With several filters, follow all local events and let the machine filter them.
                 let filter = match self.settings.all_filters() {
-                    [filter] => filter.clone(),
+                    [filter] if !Machine::uploads_removals(&self.settings) => filter.clone(),
                     _ => Filter::default(),
                 };
                 let copy_recorder =
@@ -174,7 +179,8 @@ impl<S: LocalStore> WorkerSetup<S> {
                 (Machine::new(self.settings, seed), None, Some(store))
             }
             Target::Relay(connector) => {
-                (Machine::between_relays(self.settings, seed), Some(connect(connector)), None)
+                let relay = connect(connector, relay_signer);
+                (Machine::between_relays(self.settings, seed), Some(relay), None)
             }
         };
         if machine.settings().dir.is_up() {
@@ -202,7 +208,7 @@ impl<S: LocalStore> WorkerSetup<S> {
         Worker {
             machine,
             start: clock_origin(),
-            upstream: connect(self.upstream),
+            upstream: connect(self.upstream, upstream_signer),
             relay,
             store,
             persister: None,

@@ -8,6 +8,7 @@
 mod age_limits;
 mod convergence;
 mod coverage;
+mod floods;
 mod incomplete_responses;
 mod khatru;
 mod limits;
@@ -19,7 +20,6 @@ mod rejected_kinds;
 mod rejections;
 mod relay_mesh;
 mod relay_to_relay;
-mod released_api;
 mod sampling_checks;
 mod scenarios;
 mod self_healing;

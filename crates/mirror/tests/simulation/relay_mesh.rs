@@ -8,11 +8,13 @@ use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use zeolite_mirror::{Direction, Mode, Phase, Settings};
 use zeolite_proto::{Event, EventId, Filter, Outcome};
-use zeolite_testkit::{Factory, TestRng, for_seeds_including};
+use zeolite_testkit::{Factory, TestRng, for_seeds, for_seeds_including};
 
+use crate::floods::{FLOOD_DAYS, flood, size_limit, stored_of};
 use crate::local_side::is_protected;
 use crate::simulator::{START_TIME, Simulator};
 use crate::store::{Store, parse};
+use crate::support::ids;
 use crate::upstream_behaviour::{Behaviour, Negentropy};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -195,6 +197,54 @@ fn stores_that_mirror_each_other_become_equal() {
         let is_equal = [3, 8].into_iter().any(is_equal_after);
         let held: Vec<_> = network.stores.iter().map(shareable_ids).collect();
         assert!(is_equal, "{ends:?}: {held:#?}");
+    });
+}
+
+/// Node 0 has no size limit. The others download from it, and mirror each other in a chain.
+#[test]
+fn flood_that_one_relay_keeps_for_months_stays_out_of_the_others() {
+    for_seeds(4, |rng| {
+        let nodes = rng.random_range(2..5);
+        let mut ends = vec![(1, 0, Direction::Down)];
+        for here in 2..nodes {
+            ends.push((here, here - 1, Direction::Both));
+            ends.extend(rng.random_bool(0.5).then_some((here, 0, Direction::Down)));
+        }
+        let flood = flood(60, *[3_600, 90 * 86_400].choose(rng).expect("two"));
+        let mut stores: Vec<_> = (0..nodes).map(|_| Store::new()).collect();
+        for store in &mut stores[1..] {
+            (store.retention, store.over_budget) = (size_limit(1), ids(&flood));
+        }
+        let mut rngs = rngs(ends.len(), rng);
+        let links = ends.iter().zip(&mut rngs).map(|(&(here, there, dir), own)| {
+            let mode = if rng.random_ratio(1, 4) { Mode::Req } else { Mode::Auto };
+            let settings = Settings { dir, mode, audit_s: 86_400, ..Settings::default() };
+            let mut link = link((here, there), settings, Behaviour::default(), own);
+            link.simulator.machine.set_horizon(stores[here].horizon());
+            link
+        });
+        let links = links.collect();
+        let mut network = Network { stores, links, now: Duration::ZERO };
+        network.run(Duration::from_secs(rng.random_range(0..3)), Duration::from_secs(1));
+        flood.iter().for_each(|event| _ = network.publish(0, event));
+
+        let (mut factory, mut notes) = (Factory::unsigned(rng.random_range(0..1000)), Vec::new());
+        for week in 1..=FLOOD_DAYS / 7 {
+            let event = random_event(&mut factory, &mut notes, rng);
+            network.publish(0, &event);
+            network.run(HOUR * 24 * 7 * week, HOUR);
+            let at = rng.random_range(0..ends.len());
+            let Link { here, simulator, .. } = &mut network.links[at];
+            simulator.restart(simulator.machine.settings().clone(), Duration::ZERO);
+            simulator.machine.set_horizon(network.stores[*here].horizon());
+        }
+        network.run(network.now + HOUR * 24 * 2, HOUR);
+        let mut expected = shareable_ids(&network.stores[0]);
+        expected.retain(|id| flood.iter().all(|event| event.id() != *id));
+        for store in &network.stores[1..] {
+            assert_eq!(stored_of(&flood, store), 0, "{ends:?}");
+            assert!(shareable_ids(store).is_superset(&expected), "{ends:?}");
+        }
     });
 }
 

@@ -11,11 +11,13 @@ use serde_json::Value;
 use zeolite_mirror::{Direction, End, Machine, Mode, Settings};
 use zeolite_policy::{Retention, RetentionRule};
 use zeolite_proto::{Event, EventId, Filter, Timestamp};
-use zeolite_testkit::{Factory, TestRng, for_seeds_including};
+use zeolite_testkit::{Factory, TestRng, for_seeds, for_seeds_including};
 
+use crate::floods::{FLOOD_DAYS, flood, stored_of};
 use crate::simulator::{START_TIME, Simulator};
 use crate::store::{Store, parse};
-use crate::support::{HOUR, history, ids, mirror, once};
+use crate::support::{HOUR, history, ids, mirror, note, once};
+use crate::upstream::Profile;
 use crate::upstream_behaviour::Behaviour;
 
 const DAY_S: u64 = 86_400;
@@ -95,7 +97,7 @@ fn change(simulator: &mut Simulator<'_>, events: &[Event]) {
 }
 
 /// Runs the mirror on this day, a little late, as cron might.
-fn run_on(day: u32, simulator: &mut Simulator<'_>) {
+pub(crate) fn run_on(day: u32, simulator: &mut Simulator<'_>) {
     let start = DAY * day + Duration::from_secs(simulator.rng.random_range(0..60));
     let settings = simulator.machine.settings().clone();
     if settings.once {
@@ -121,49 +123,76 @@ fn contents(simulator: &Simulator<'_>) -> [HashSet<EventId>; 2] {
 
 #[test]
 fn daily_runs_give_what_a_mirror_without_sync_state_would() {
-    for_seeds_including(&REGRESSION_SEEDS, 60, |rng| {
-        let has_negentropy = rng.random_ratio(4, 5);
-        let settings = Settings {
-            dir: *[Direction::Down, Direction::Both, Direction::Up].choose(rng).expect("three"),
-            mode: if has_negentropy { Mode::Auto } else { Mode::Req },
-            once: rng.random_ratio(3, 4),
-            audit_s: DAY_S / 2,
-            ..Settings::default()
-        };
-        let calm_day = rng.random_range(2..10);
-        let events = random_events(calm_day.into(), rng);
-        let theirs: Vec<_> = events.iter().filter(|_| rng.random_bool(0.6)).cloned().collect();
-        let mut simulator = mirror(settings.clone(), Behaviour::default(), &theirs, rng);
-        if simulator.rng.random_ratio(1, 4) {
-            simulator.make_machine = Machine::visiting;
-        }
-        if simulator.rng.random() {
-            simulator.local.store.blocked = ids(events.iter().filter(|it| it.kind().0 != 0));
-        }
-        let ours = events.iter().filter(|_| simulator.rng.random_bool(0.3));
-        ours.for_each(|event| _ = simulator.local.store.publish(event));
-        for day in 0..calm_day {
-            for _ in 0..simulator.rng.random_range(0..5) {
-                change(&mut simulator, &events);
-            }
-            run_on(day, &mut simulator);
-        }
-        (0..3).for_each(|_| change(&mut simulator, &events));
-        let last_day = calm_day - 1 + if has_negentropy { 8 } else { 30 };
-        (calm_day..=last_day).for_each(|day| run_on(day, &mut simulator));
+    for_seeds_including(&REGRESSION_SEEDS, 60, |rng| check_healing(&[], change, rng));
+}
 
-        let healed = contents(&simulator);
-        simulator.restart(Settings { full: true, once: true, ..settings.clone() }, Duration::ZERO);
-        simulator.machine.set_horizon(simulator.local.store.horizon());
-        simulator.end();
-        let full = contents(&simulator);
-        let is_missed = |event: &&Event| {
-            (0..2)
-                .any(|side| full[side].contains(&event.id()) != healed[side].contains(&event.id()))
-        };
-        let missed: Vec<_> = events.iter().filter(is_missed).collect();
-        assert!(missed.is_empty(), "{:?} {:?}: {missed:?}", settings.dir, settings.mode);
+#[test]
+fn daily_runs_heal_all_but_a_flood_that_the_upstream_keeps_for_months() {
+    for_seeds(10, |rng| {
+        let flood = flood(60, *[DAY_S, 90 * DAY_S].choose(rng).expect("two"));
+        check_healing(&flood, change_under_a_size_limit, rng);
     });
+}
+
+/// Like [`change`], but the store keeps a size limit, has a quota, and the upstream has age limits.
+fn change_under_a_size_limit(simulator: &mut Simulator<'_>, events: &[Event]) {
+    change(simulator, events);
+    let Simulator { local, upstream, rng, .. } = simulator;
+    match rng.random_range(0..6) {
+        0 => upstream.store.retention = random_retention(events, rng),
+        1 => local.store.over_quota = ids(events.iter().filter(|_| rng.random_ratio(9, 10))),
+        _ => {}
+    }
+    Arc::make_mut(&mut local.store.retention).bytes_max = Some(rng.random_range(1..9));
+}
+
+fn check_healing(flood: &[Event], change: fn(&mut Simulator<'_>, &[Event]), rng: &mut TestRng) {
+    let has_negentropy = rng.random_ratio(4, 5);
+    let settings = Settings {
+        dir: *[Direction::Down, Direction::Both, Direction::Up].choose(rng).expect("three"),
+        mode: if has_negentropy { Mode::Auto } else { Mode::Req },
+        once: rng.random_ratio(3, 4),
+        audit_s: DAY_S / 2,
+        ..Settings::default()
+    };
+    let calm_day = rng.random_range(2..10) + if flood.is_empty() { 0 } else { FLOOD_DAYS / 2 };
+    let events = random_events(calm_day.into(), rng);
+    let theirs: Vec<_> = events.iter().filter(|_| rng.random_bool(0.6)).cloned().collect();
+    let mut simulator = mirror(settings.clone(), Behaviour::default(), &theirs, rng);
+    if simulator.rng.random_ratio(1, 4) {
+        simulator.make_machine = Machine::visiting;
+    }
+    if simulator.rng.random() {
+        simulator.local.store.blocked = ids(events.iter().filter(|it| it.kind().0 != 0));
+    }
+    let ours = events.iter().filter(|_| simulator.rng.random_bool(0.3));
+    ours.for_each(|event| _ = simulator.local.store.publish(event));
+    flood.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+    simulator.local.store.over_budget = ids(flood);
+    if !flood.is_empty() {
+        Arc::make_mut(&mut simulator.local.store.retention).bytes_max = Some(1);
+    }
+    for day in 0..calm_day {
+        for _ in 0..simulator.rng.random_range(0..5) {
+            change(&mut simulator, &events);
+        }
+        run_on(day, &mut simulator);
+    }
+    (0..3).for_each(|_| change(&mut simulator, &events));
+    let last_day = calm_day - 1 + if has_negentropy { 8 } else { 30 };
+    (calm_day..=last_day).for_each(|day| run_on(day, &mut simulator));
+
+    assert_eq!(stored_of(flood, &simulator.local.store), 0);
+    let healed = contents(&simulator);
+    simulator.restart(Settings { full: true, once: true, ..settings.clone() }, Duration::ZERO);
+    simulator.machine.set_horizon(simulator.local.store.horizon());
+    simulator.end();
+    let full = contents(&simulator);
+    let is_missed = |event: &&Event| {
+        (0..2).any(|side| full[side].contains(&event.id()) != healed[side].contains(&event.id()))
+    };
+    let missed: Vec<_> = events.iter().filter(is_missed).collect();
+    assert!(missed.is_empty(), "{:?} {:?}: {missed:?}", settings.dir, settings.mode);
 }
 
 /// The history is too long for the samples to cover it.
@@ -238,4 +267,123 @@ fn uploads_that_an_older_release_took_for_too_old_are_retried_within_eight_days(
     simulator.upstream.behaviour.refused.clear();
     (1..=8).for_each(|day| run_on(day, &mut simulator));
     assert_eq!(simulator.missing_counts(&Filter::new()), (0, 0));
+}
+
+/// The spam stays rejected, and is newer, so the samples show no change.
+#[test]
+fn replies_that_the_quota_rejected_arrive_within_eight_days_of_their_author_joining() {
+    let events = history(400, 3_600, &[1]);
+    let (spam, replies) = events.split_at(360);
+    for_seeds(4, |rng| {
+        let settings = Settings { once: rng.random(), audit_s: DAY_S / 2, ..Settings::default() };
+        let mut simulator = mirror(settings, Behaviour::default(), &events, rng);
+        simulator.local.store.over_quota = ids(&events);
+        run_on(0, &mut simulator);
+        simulator.local.store.over_quota = ids(spam);
+        (1..=8).for_each(|day| run_on(day, &mut simulator));
+        assert_eq!(stored_of(replies, &simulator.local.store), 40);
+    });
+}
+
+/// Release 0.2.4 took the quota's rejections for an age limit's.
+#[test]
+fn events_that_an_older_release_took_for_too_old_here_arrive_within_eight_days() {
+    let events = history(300, 10, &[1]);
+    let rng = &mut TestRng::seed_from_u64(1);
+    let mut simulator = mirror(once(), Behaviour::default(), &events, rng);
+    simulator.local.store.blocked = ids(&events);
+    run_on(0, &mut simulator);
+
+    let mut record = serde_json::to_value(simulator.machine.record()).expect("JSON");
+    let lists = &mut record["ids"];
+    lists["too_old_here"][0] = std::mem::replace(&mut lists["blocked"], Value::from(""));
+    lists["blocked_sample"]["ids"] = serde_json::json!({});
+    lists.as_object_mut().expect("an object").remove("age_probes");
+    simulator.restart(once(), HOUR);
+    simulator.machine = Machine::new(once(), 0);
+    simulator.machine.resume(serde_json::from_value(record).expect("a record"));
+    simulator.local.store.blocked.clear();
+    (1..=8).for_each(|day| run_on(day, &mut simulator));
+    assert_eq!(simulator.stored(), 300);
+}
+
+#[test]
+fn age_limit_that_is_lifted_for_one_author_is_noticed_within_eight_days() {
+    let mut factory = Factory::unsigned(77);
+    let mut hers = |days: u64| parse(&factory.note(5, START_TIME - days * DAY_S, ""));
+    let hers = [hers(900), hers(901), hers(902)];
+    let events = [history(200, DAY_S, &[1]), hers.to_vec()].concat();
+    let rule = RetentionRule { age_s_max: Some(1), ..RetentionRule::default() };
+    let retention = |rule| Arc::new(Retention { rules: vec![rule], ..Retention::default() });
+    for (mode, once) in [(Mode::Auto, true), (Mode::Req, false)] {
+        let rng = &mut TestRng::seed_from_u64(1);
+        let settings =
+            Settings { dir: Direction::Up, mode, once, audit_s: DAY_S / 2, ..Settings::default() };
+        let mut simulator = mirror(settings, Profile::Zeolite.behaviour(), &[], rng);
+        events.iter().for_each(|event| _ = simulator.local.store.publish(event));
+        simulator.upstream.store.retention = retention(rule.clone());
+        run_on(0, &mut simulator);
+        let except_authors = [hers[0].pubkey()].into();
+        simulator.upstream.store.retention =
+            retention(RetentionRule { except_authors, ..rule.clone() });
+        (1..=8).for_each(|day| run_on(day, &mut simulator));
+        assert_eq!(stored_of(&hers, &simulator.upstream.store), 3, "{once}");
+    }
+}
+
+/// What makes the mirror underestimate an upstream's history, or lose its place in it.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Disturbance {
+    Upload,
+    LaterImport,
+    JobForTheLastDay,
+}
+
+#[test]
+fn backdated_notes_arrive_in_thirty_days_without_nip_77_however_the_history_came_about() {
+    let events = history(1_500, 3_600, &[1]);
+    let backdated: Vec<_> =
+        (0..19).map(|at| note(START_TIME - 7 - 60 * DAY_S - at * 3_600, 1)).collect();
+    let arrived = |disturbance: Disturbance| {
+        let rng = &mut TestRng::seed_from_u64(1);
+        let settings = Settings { dir: Direction::Both, ..once() };
+        let first =
+            if disturbance == Disturbance::JobForTheLastDay { &events[..] } else { &events[..10] };
+        let mut simulator = mirror(settings.clone(), Behaviour::without_negentropy(), first, rng);
+        run_on(0, &mut simulator);
+        events.iter().for_each(|event| _ = simulator.local.store.publish(event));
+        if disturbance == Disturbance::LaterImport {
+            events.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        }
+        (1..3).for_each(|day| run_on(day, &mut simulator));
+        backdated.iter().for_each(|event| _ = simulator.upstream.store.publish(event));
+        for day in 3..33 {
+            if disturbance == Disturbance::JobForTheLastDay {
+                let since = Timestamp(START_TIME + u64::from(day - 1) * DAY_S);
+                let filter = Filter::new().since(since);
+                simulator.restart(Settings { filter, ..settings.clone() }, 12 * HOUR);
+                simulator.end();
+                simulator.restart(settings.clone(), Duration::ZERO);
+            }
+            run_on(day, &mut simulator);
+        }
+        stored_of(&backdated, &simulator.local.store)
+    };
+    let all = [Disturbance::Upload, Disturbance::LaterImport, Disturbance::JobForTheLastDay];
+    assert_eq!(all.map(arrived), [19; 3]);
+}
+
+#[test]
+fn daily_runs_without_nip_77_read_the_history_about_once_in_three_weeks() {
+    let events = history(1_500, 3_600, &[1]);
+    let rng = &mut TestRng::seed_from_u64(1);
+    let mut simulator = mirror(once(), Behaviour::without_negentropy(), &events, rng);
+    run_on(0, &mut simulator);
+    let served_on = |day| {
+        run_on(day, &mut simulator);
+        simulator.upstream.served
+    };
+    let served: Vec<usize> = (1..=66).map(served_on).collect();
+    assert!(served.iter().all(|events| *events < 300), "{served:?}");
+    assert!(served.iter().sum::<usize>() < 4 * events.len(), "{served:?}");
 }

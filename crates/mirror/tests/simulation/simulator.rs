@@ -86,11 +86,13 @@ impl<'r> Simulator<'r> {
         Self::with(machine, behaviour, None, rng)
     }
 
+    /// The mirror copies private events too, unless the settings say otherwise.
     pub(crate) fn between_relays(
         settings: Settings,
         [from, into]: [Behaviour; 2],
         rng: &'r mut TestRng,
     ) -> Self {
+        let settings = Settings { private: settings.private.or(Some(true)), ..settings };
         let machine = Machine::between_relays(settings, rng.random());
         Self::with(machine, from, Some(Upstream::new(into)), rng)
     }
@@ -397,6 +399,11 @@ impl<'r> Simulator<'r> {
                 let held = self.local.read_bytes.saturating_sub(self.upstream.accepted_bytes);
                 self.peak_upload_bytes = self.peak_upload_bytes.max(held);
                 self.schedule_local_response(answer);
+            }
+            Effect::QueryLocal { id, filter, .. } => {
+                let mut events = self.local.store.query(&filter);
+                events.truncate(filter.limit.map_or(usize::MAX, |limit| limit as usize));
+                self.schedule_local_response(Input::LocalMatches { id, result: Ok(events) });
             }
             Effect::FollowLocal => self.local.is_followed = true,
             other => panic!("not for a store: {other:?}"),

@@ -11,7 +11,8 @@ use serde_json::Value;
 use zeolite_mirror::Horizon;
 use zeolite_policy::Retention;
 use zeolite_proto::{
-    Event, EventId, EventParser, Filter, Kind, KindClass, Outcome, Reason, Timestamp,
+    Event, EventId, EventParser, Filter, Kind, KindClass, Outcome, Prefix, Reason, StorageLimit,
+    Timestamp,
 };
 use zeolite_testkit::{OracleOutcome, OracleStore};
 
@@ -26,6 +27,10 @@ pub(crate) struct Store {
     events: BTreeMap<EventId, Event>,
     is_plain: bool,
     pub blocked: HashSet<EventId>,
+    /// Events that the non-member quota rejects.
+    pub over_quota: HashSet<EventId>,
+    /// Events that the write budget rejects once each. It has refilled by the next time.
+    pub over_budget: HashSet<EventId>,
     /// The number of published events, repetitions included.
     pub published: u64,
     /// The store's clock, in Unix seconds.
@@ -46,6 +51,8 @@ impl Store {
             events: BTreeMap::new(),
             is_plain: true,
             blocked: HashSet::new(),
+            over_quota: HashSet::new(),
+            over_budget: HashSet::new(),
             published: 0,
             now: NOW,
             retention: Arc::default(),
@@ -64,7 +71,17 @@ impl Store {
             return Outcome::Blocked(Reason::blocked("not wanted"));
         }
         if self.is_too_old(event) {
-            return Outcome::Blocked(Reason::blocked("older than this relay keeps"));
+            let reason = Reason::blocked("older than this relay keeps");
+            return Outcome::Blocked(reason.due_to(StorageLimit::Retention));
+        }
+        if self.over_quota.contains(&id) {
+            // The text resembles an age limit's, which must not matter.
+            let reason = Reason::blocked("older than this relay keeps for non-members");
+            return Outcome::Blocked(reason.due_to(StorageLimit::Quota));
+        }
+        if self.over_budget.remove(&id) {
+            let reason = Reason::new(Prefix::RateLimited, "the relay is full");
+            return Outcome::Blocked(reason.due_to(StorageLimit::Budget));
         }
         if self.rejects_future && event.view().created_at().0 > self.now + FUTURE_SECONDS_MAX {
             return Outcome::Invalid(Reason::invalid("too new"));

@@ -63,7 +63,8 @@ impl RelayStatus for SchedulerView<'_> {
     }
 
     fn has_read_former(&self, url: &str, person: &PubKey) -> bool {
-        self.scheduler.saved_state.former.contains(&self.scheduler.former_relay_key(url, person))
+        let key = self.scheduler.former_relay_key(url, person);
+        self.scheduler.saved_state.former_read_at.contains_key(&key)
     }
 
     fn moved_to(&self, url: &str) -> Option<&str> {
@@ -89,7 +90,8 @@ impl Scheduler {
         self.needs_plan |= std::mem::replace(&mut self.budget, budget) != budget;
         self.needs_plan |= now >= self.planned_at + PLAN_AGE_MAX;
         self.end_lookups(now);
-        self.retire_former_relays();
+        self.retire_former_relays(now);
+        self.needs_plan |= self.saved_state.expire_former_reads(now);
         if let Some(lists) = lists.filter(|lists| *lists != self.lists) {
             self.set_lists(lists);
         }
@@ -109,6 +111,11 @@ impl Scheduler {
         }
         self.schedule_restores(now);
         self.has_caught_up |= self.settings.live_only || !self.has_any_pending(now);
+    }
+
+    /// Rereads the former relays if the store has lost events, or may accept more, since they were read.
+    pub(in crate::collector) fn set_store_revision(&mut self, revision: String) {
+        self.needs_plan |= self.saved_state.set_store_revision(revision);
     }
 
     fn set_lists(&mut self, lists: Lists) {
@@ -154,8 +161,8 @@ impl Scheduler {
         short_hash(format!("{url} {person} {}", filters.collect::<String>()))
     }
 
-    /// Records the former relays that have been fully read, to exclude them from later plans.
-    fn retire_former_relays(&mut self) {
+    /// Records the former relays that have been fully read, to exclude them from plans for a while.
+    fn retire_former_relays(&mut self, now: Duration) {
         let mut read = Vec::new();
         for (url, upstream) in
             self.upstreams.iter().filter(|(_, upstream)| !upstream.route.is_configured)
@@ -165,7 +172,9 @@ impl Scheduler {
             read.extend(people.map(|(_, person)| self.former_relay_key(url, person)));
         }
         if !read.is_empty() {
-            self.saved_state.former.extend(read);
+            self.saved_state
+                .former_read_at
+                .extend(read.into_iter().map(|key| (key, now.as_secs())));
             self.has_unsaved_state = true;
             self.needs_plan = true;
         }
@@ -186,7 +195,7 @@ impl Scheduler {
         // A person may return to a former relay, which must be reread if they leave it again.
         for person in &self.lists.people {
             for url in plan.sources.get(person).into_iter().flat_map(|sources| &sources.relays) {
-                self.saved_state.former.remove(&self.former_relay_key(url, person));
+                self.saved_state.former_read_at.remove(&self.former_relay_key(url, person));
             }
         }
         self.planned_at = now;

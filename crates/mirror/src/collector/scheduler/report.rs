@@ -157,7 +157,8 @@ impl Scheduler {
         upstreams.sort_by_key(|report| (!report.is_named, Reverse(report.people)));
         let PeopleReports { named, follows_read, unread_follows } = self.people_reports();
         let held = &self.restores.held;
-        let held_back = [&held.unconfirmed[..], &held.unchecked_versions, &held.shrunk_lists];
+        let held_back =
+            [&held.unconfirmed[..], &held.unchecked_versions, &held.shrunk_lists, &held.withdrawn];
         Collection {
             held_back: held_back.iter().map(|ids| ids.len() as u64).sum(),
             held_back_ids: if self.settings.dry_run { held_back.concat() } else { Vec::new() },

@@ -21,6 +21,9 @@ use crate::collector::planner::Url;
 use crate::collector::upstream::Upstream;
 use crate::machine::{Cause, Finding, RestoreReport, SharedDelivery};
 
+/// How many of the events that may have been withdrawn a finding lists.
+const WITHDRAWN_IDS_MAX: usize = 20;
+
 #[derive(Debug, Default)]
 pub(super) struct RestoreState {
     /// The write relays of each configured person, including forbidden ones.
@@ -245,8 +248,22 @@ impl Scheduler {
 
     /// Reports the events that a restore withholds.
     pub(super) fn withheld_event_findings(&self) -> Vec<Finding> {
-        let WithheldEvents { unconfirmed, unchecked_versions, .. } = &self.restores.held;
+        let WithheldEvents { unconfirmed, unchecked_versions, withdrawn, .. } = &self.restores.held;
+        let ids: Vec<_> =
+            withdrawn.iter().take(WITHDRAWN_IDS_MAX).map(EventId::to_string).collect();
+        let why_withdrawn = format!(
+            "that no relay serves, and whose newer version may have been deleted or have expired: {}{}",
+            ids.join(", "),
+            if withdrawn.len() > ids.len() { " and more" } else { "" }
+        );
         let notes = [
+            (
+                Cause::MaybeWithdrawn,
+                withdrawn.len() as u64,
+                why_withdrawn.as_str(),
+                "--restore --dry-run lists them all; if they are still current, \
+                 --restore-anyway=withdrawn sends them",
+            ),
             (
                 Cause::HeldBack,
                 unconfirmed.len() as u64,

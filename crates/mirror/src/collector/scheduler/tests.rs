@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::RngExt;
+use rand::{RngExt, SeedableRng};
 use zeolite_client::DialFailure;
 use zeolite_testkit::{TestRng, for_seeds};
 
@@ -345,4 +345,33 @@ fn each_restore_round_rereads_all_relays_first() {
             scenario.now += 2 * HOUR;
         }
     });
+}
+
+#[test]
+fn former_relay_is_read_again_after_a_week_or_a_removal() {
+    const FORMER: &str = "wss://former.example";
+    const DAY: Duration = Duration::from_secs(86_400);
+    for (once, is_listed_by_another) in [(true, false), (false, false), (false, true)] {
+        let mut scenario = Scenario::new(2, 2, once, &mut TestRng::seed_from_u64(1));
+        scenario.dead.clear();
+        for (key, lists) in &mut scenario.lists.everybody {
+            if *key == person(0) {
+                lists.former = vec![FORMER.to_owned()];
+            } else if is_listed_by_another {
+                lists.write.push(FORMER.to_owned());
+            }
+        }
+        let mut reads_after = |pause: Duration, revision: &str| {
+            scenario.now += pause;
+            if once {
+                scenario.restart();
+            }
+            scenario.scheduler.set_store_revision(revision.to_owned());
+            scenario.run(HOUR / 6);
+            scenario.read_counts.remove(&(FORMER.into(), person(0))).is_some()
+        };
+        let steps = [(0, "a"), (6, "a"), (1, "a"), (1, "a"), (0, "b"), (1, "b")];
+        let reads = steps.map(|(days, revision)| reads_after(days * DAY, revision));
+        assert_eq!(reads, [true, false, true, false, true, false], "{once} {is_listed_by_another}");
+    }
 }

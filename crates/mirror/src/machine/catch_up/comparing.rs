@@ -345,6 +345,8 @@ impl Comparing {
             compared = recent.map(|recent| recent.span);
             changed = compared.map(|span| changed.within(span)).unwrap_or_default();
         }
+        let flood = &ctx.transfers.ledger.flood_dates.closed;
+        self.queue.skip_flood(&task.window, flood, &mut changed, ctx.direction(&task.window));
         let is_whole = compared.is_some_and(|span| changed.covers(span));
         comparison.first_response =
             Some(std::mem::take(&mut digest_update.upstream.whole_response));
@@ -430,7 +432,7 @@ impl Comparing {
 
     fn handle_step(
         &mut self,
-        Differences { next, have, mut need }: Differences,
+        Differences { next, have, mut need, hidden }: Differences,
         ctx: &mut Context<'_>,
     ) {
         let Some(comparison) = &mut self.comparison else { return };
@@ -475,6 +477,7 @@ impl Comparing {
             Direction::Up => need.len(),
             Direction::Both => 0,
         };
+        comparison.ignored_ids += hidden;
         if has_more {
             comparison.unsent.extend(have);
         }

@@ -5,6 +5,7 @@ use zeolite_client::Refused;
 use crate::machine::interface::{ComparisonId, Effect, ReconcileStep};
 use crate::machine::into_relay::DestinationRelay;
 use crate::machine::peer::Peer;
+use crate::machine::plan::span::Span;
 use crate::machine::plan::strategy::Strategy;
 use crate::machine::plan::window::Window;
 use crate::machine::results::verdict::{
@@ -56,6 +57,7 @@ impl Context<'_> {
                 self.evidence.forget_all(LOCAL_REJECTIONS);
                 if self.transfers.has_store {
                     self.report_again(Mark::TooOldHere, Observation::RefusedHere);
+                    self.report_again(Mark::OverBudget, Observation::RefusedHere);
                 }
             }
             Mark::Refused => {
@@ -77,8 +79,27 @@ impl Context<'_> {
         }
     }
 
+    /// Retries all that a relay has rejected, since its rules seem to have changed.
+    pub(super) fn retry_too_old_there(&mut self) {
+        if self.transfers.ledger.count(Mark::TooOldThere) > 0 {
+            // A relay with an age limit may also have removed events that it had accepted.
+            self.transfers.ledger.recheck_present(|_| true);
+        }
+        self.transfers.ledger.forget_age_probes();
+        [Mark::TooOldThere, Mark::Refused, Mark::Unlisted]
+            .into_iter()
+            .for_each(|mark| self.retry(mark));
+        if !self.transfers.has_store {
+            self.retry_all();
+            self.coverage.forget(Span::ALL);
+        }
+    }
+
+    /// Retries every event, except for a flood that the store has kept out.
     pub(in crate::machine) fn retry_all(&mut self) {
-        Mark::PERSISTED.into_iter().for_each(|mark| self.retry(mark));
+        let marks = Mark::PERSISTED.into_iter().filter(|mark| *mark != Mark::OverBudget);
+        marks.for_each(|mark| self.retry(mark));
+        self.transfers.ledger.forget_age_probes();
         self.coverage.forget_digests();
     }
 

@@ -257,6 +257,10 @@ impl Paginating {
         let below = part.since.checked_sub(1).filter(|until| *until >= whole.since);
         let until = rest.map(|rest| rest.until).or(below);
         ctx.coverage.set_rescan_cursor(key, tier, until);
+        let read = Span::new(until.map_or(whole.since, |until| until + 1), whole.until);
+        if let Some(read) = read.filter(|_| tier == RescanTier::Past) {
+            ctx.coverage.renew(key, read, self.began_at);
+        }
         if let Some(until) = until {
             self.remainders.push((window.over(Span { until, ..whole }), budget));
         }

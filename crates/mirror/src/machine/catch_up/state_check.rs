@@ -64,18 +64,11 @@ impl StateCheck {
         if ctx.transfers.ledger.blocked_sample.is_overturned {
             ctx.retry(Mark::Blocked);
             if !ctx.transfers.has_store {
-                ctx.retry_all();
-                ctx.coverage.forget(Span::ALL);
+                ctx.retry_too_old_there();
             }
         }
         if ctx.transfers.ledger.refused_sample.is_overturned {
-            if ctx.transfers.ledger.count(Mark::TooOldThere) > 0 {
-                // A relay with an age limit may also have removed events that it had accepted.
-                ctx.transfers.ledger.recheck_present(|_| true);
-            }
-            ctx.retry(Mark::TooOldThere);
-            ctx.retry(Mark::Refused);
-            ctx.retry(Mark::Unlisted);
+            ctx.retry_too_old_there();
         }
         true
     }

@@ -31,3 +31,13 @@ pub(super) fn retry_after_loss(ctx: &mut Context<'_>) -> bool {
     }
     is_due
 }
+
+/// Schedules the events that a relay found too old to be resent, unless it has rejected all of the
+/// week's probes again. Returns true if there are any.
+pub(super) fn retry_after_relaxed_age_limit(ctx: &mut Context<'_>) -> bool {
+    let is_due = ctx.transfers.is_sending() && ctx.transfers.ledger.check_age_probes();
+    if is_due {
+        ctx.retry_too_old_there();
+    }
+    is_due
+}

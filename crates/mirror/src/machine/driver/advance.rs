@@ -10,8 +10,9 @@ use crate::machine::interface::Effect;
 use crate::machine::peer::Peer;
 use crate::machine::plan::scope::is_gift_wraps;
 use crate::machine::plan::strategy::SyncSubject;
+use crate::machine::private_events::explain_unused_key;
 use crate::machine::results::cause::Cause;
-use crate::machine::results::progress::{Counts, End, Phase, Summary};
+use crate::machine::results::progress::{Counts, End, Finding, Phase, Summary};
 use crate::machine::results::verdict::{
     LOCAL_REJECTIONS, Observation, UPLOAD_REJECTIONS, conclude,
 };
@@ -61,6 +62,10 @@ impl Machine {
             if self.schedule.take_due(self.peer.now()).is_some() {
                 self.conclude();
             }
+            let (catch_up, mut ctx) = self.context();
+            catch_up.removals.pump(&mut ctx);
+            self.peer.pump(self.transfers.capacity());
+            self.needs_advance |= self.handle_peer_events();
             return self.peer.client.note_gain();
         }
         self.coverage.commit(self.transfers.inbox.oldest_ticket(), self.peer.wall());
@@ -204,8 +209,12 @@ impl Machine {
         if has_auth_hint && evidence.count(Cause::Withheld) == 0 {
             evidence.add(Observation::Redacted(AUTH_HINT_NOTICE.to_owned()));
         }
-        let (end, findings) =
+        let (mut end, mut findings) =
             conclude(&self.settings, self.strategy.subject, &self.scope, &evidence);
+        findings.extend(Finding::private_held_back(self.transfers.ledger.count(Mark::HeldBack)));
+        if self.into.is_some() {
+            explain_unused_key(&self.settings, &mut end, &mut findings);
+        }
         self.progress.findings = findings;
         end
     }

@@ -19,7 +19,6 @@ use crate::settings::Settings;
 impl Machine {
     /// Creates a machine that behaves like a collector's sync session, for simulation tests. If all
     /// filters have `authors`, those are treated as the collector's people.
-    #[doc(hidden)]
     pub fn visiting(settings: Settings, seed: u32) -> Self {
         let stored = settings.all_filters().to_vec();
         let mut machine = Self::new(settings, seed);
@@ -100,6 +99,7 @@ impl Machine {
             self.retry_blocked();
         }
         self.peer.scope = scope.clone();
+        self.peer.removal_filters.clear();
         if !self.settings.is_one_shot() {
             self.peer.subscribe_live();
             self.schedule.on_filter_change();

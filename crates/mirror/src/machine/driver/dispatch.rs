@@ -11,6 +11,7 @@ use crate::machine::results::progress::End;
 use crate::machine::results::verdict::Observation;
 use crate::machine::transfers::Origin;
 use crate::machine::{ConnectionState, Machine};
+use crate::settings::Direction;
 
 impl Machine {
     /// Handles all pending peer events. Returns false if there were none.
@@ -27,7 +28,18 @@ impl Machine {
 
     fn handle_peer_event(&mut self, event: PeerEvent) {
         match event {
-            PeerEvent::Live(event) => self.receive(event, Origin::Live),
+            PeerEvent::Live(event) => {
+                let is_removal = !self.peer.removal_filters.is_empty()
+                    && !self.scope.may_download(event.view())
+                    && self.catch_up.removals.offer_live(&event, Direction::Down);
+                if !is_removal {
+                    self.receive(event, Origin::Live);
+                }
+            }
+            PeerEvent::Page(event) if self.catch_up.removals.is_paging() => {
+                let (catch_up, mut ctx) = self.context();
+                catch_up.removals.handle_page(event, &mut ctx);
+            }
             PeerEvent::Download(DownloadEvent::Received(event)) => {
                 self.receive(event, Origin::Fetched)
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use zeolite_client::{DialFailure, RelayLimits};
-use zeolite_proto::{Event, EventId, Outcome, Prefix, Reason, Timestamp};
+use zeolite_proto::{Event, EventId, Outcome, Prefix, Reason, StorageLimit, Timestamp};
 
 use crate::machine::interface::{Effect, Input, Side};
 use crate::machine::limits::LOCAL_OUTAGES_MAX;
@@ -12,6 +12,7 @@ use crate::machine::results::progress::End;
 use crate::machine::results::verdict::Observation;
 use crate::machine::transfers::{self, Mark, Origin};
 use crate::machine::{ConnectionState, Machine};
+use crate::settings::Direction;
 
 /// Consecutive events that the local side may fail to store before the catch-up is abandoned.
 const INGEST_FAILURES_MAX: u32 = 256;
@@ -36,9 +37,16 @@ impl Machine {
                 catch_up.on_reconciled(id, result, &mut ctx);
             }
             Input::Ingested(outcomes) => self.on_ingested(&outcomes),
-            Input::LocalEvents { ids, found } => {
+            Input::LocalEvents { ids, mut found } => {
+                for event in &mut found {
+                    event.take_if(|event| self.transfers.hold_back(event));
+                }
                 found.iter().flatten().for_each(|event| self.transfers.read_back.classify(event));
                 self.peer.upload.take_read(&ids, found);
+            }
+            Input::LocalMatches { id, result } => {
+                let (catch_up, mut ctx) = self.context();
+                catch_up.removals.on_local_matches(id, result, &mut ctx);
             }
             Input::LocalLive(event) => self.on_local_event(event),
             Input::LoginSigned { id, event } => self.peer.send_login(id, &event),
@@ -180,7 +188,12 @@ impl Machine {
                 self.evidence.add(Observation::LiveSilent);
                 self.peer.tail.reopen_quiet(self.peer.now());
             }
-            self.state_tracker.state.has_blocked |= matches!(outcome.name(), "blocked" | "invalid");
+            // A new policy changes nothing for an event that the write budget has rejected.
+            self.state_tracker.state.has_blocked |= outcome.limit() != Some(StorageLimit::Budget)
+                && matches!(
+                    outcome,
+                    Outcome::Invalid(_) | Outcome::Blocked(_) | Outcome::ShadowBlocked
+                );
             let has_failed = matches!(outcome, Outcome::Full | Outcome::Failed);
             self.ingest_failures = if has_failed { self.ingest_failures + 1 } else { 0 };
             match (outcome, entry.origin) {
@@ -200,7 +213,7 @@ impl Machine {
                     Observation::RefusedHere(text)
                 });
             }
-            if has_failed || transfers::is_rate_limited(outcome) {
+            if has_failed || transfers::is_throttled(outcome) {
                 self.coverage.forget(Span::second(entry.created_at));
             }
             if has_failed && entry.origin == Origin::Live {
@@ -218,7 +231,9 @@ impl Machine {
 
     fn on_local_event(&mut self, event: Event) {
         let is_wanted = self.settings.dir.is_up() && !self.settings.is_one_shot();
-        if is_wanted && !self.transfers.send_live(event, &mut self.peer) {
+        if is_wanted && !self.scope.may_upload(event.view()) {
+            self.catch_up.removals.offer_live(&event, Direction::Up);
+        } else if is_wanted && !self.transfers.send_live(event, &mut self.peer) {
             self.on_live_event_dropped();
         }
     }

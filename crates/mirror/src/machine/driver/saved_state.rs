@@ -1,7 +1,7 @@
 //! Saves, restores and invalidates the machine's sync state.
 
 use zeolite_client::ConnectionHints;
-use zeolite_proto::{EventId, Timestamp};
+use zeolite_proto::EventId;
 
 use crate::machine::Machine;
 use crate::machine::plan::horizon::Horizon;
@@ -28,6 +28,7 @@ impl Machine {
         self.peer.known_mut().restore(record.habits);
         self.coverage.chunks = record.pieces;
         self.coverage.digests = record.outlines;
+        self.catch_up.removals.times = record.removal_passes;
         self.coverage.unshown_kinds = record.unshown_kinds;
         self.state_tracker.state = record.state;
         self.transfers.ledger.restore(&record.ids);
@@ -50,6 +51,7 @@ impl Machine {
             habits: self.peer.known().habits().clone(),
             pieces: self.coverage.chunks.clone(),
             outlines: self.coverage.digests.clone(),
+            removal_passes: self.catch_up.removals.times.clone(),
             unshown_kinds: self.coverage.unshown_kinds.clone(),
             state: self.state_tracker.state.clone(),
             ids: self.transfers.ledger.to_saved_lists(),
@@ -124,15 +126,19 @@ impl Machine {
     }
 
     /// Sets how far back the store accepts events, so that older ones are not downloaded.
-    #[doc(hidden)]
     pub fn set_horizon(&mut self, horizon: Horizon) {
         let state = &mut self.state_tracker.state;
         let rules = horizon.new_rules(self.transfers.horizon.as_ref());
         let earlier_rules = rules.and_then(|rules| state.retention.replace(rules));
         let watermark = horizon.watermark.map(|it| it.0);
         let is_lower = watermark < std::mem::replace(&mut state.watermark, watermark);
+        let ends_budget =
+            !horizon.has_size_limit() && self.transfers.ledger.count(Mark::OverBudget) > 0;
         self.transfers.horizon = Some(horizon);
-        if is_lower || (earlier_rules.is_some() && earlier_rules != rules) {
+        if ends_budget {
+            self.context().1.retry(Mark::OverBudget);
+        }
+        if ends_budget || is_lower || (earlier_rules.is_some() && earlier_rules != rules) {
             self.on_readmission();
         }
     }
@@ -141,10 +147,6 @@ impl Machine {
     pub(crate) fn is_backfilling(&self) -> bool {
         self.state_tracker.state.is_backfilling && self.catch_up.is_running()
     }
-
-    /// Does nothing, since superseded events are retried every week.
-    #[doc(hidden)]
-    pub fn on_superseded_until(&mut self, _expiration: Timestamp) {}
 
     /// Disables cached NIP-77 fingerprints, which need a local side that reports its removals.
     pub(crate) fn disable_digests(&mut self) {

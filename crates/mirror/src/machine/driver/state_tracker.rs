@@ -151,9 +151,10 @@ impl StateTracker {
     }
 }
 
-/// Forgets all that either side may have changed without notice. Only rejections for age remain, and
-/// the profiles that a full store has evicted.
+/// Forgets all that either side may have changed without notice. What remains is what the size limit
+/// keeps out, and rejections for age, which the horizon and the probes watch over.
 fn expire(ctx: &mut Context<'_>) {
+    ctx.transfers.ledger.release_age_probes();
     for mark in [Mark::Outdated, Mark::Blocked, Mark::Withheld, Mark::Refused, Mark::Unlisted] {
         ctx.retry(mark);
     }

@@ -3,7 +3,7 @@
 //!
 //! If authentication fails, one more request tests whether the relay allows anonymous reads.
 
-use zeolite_client::{Asker, Client, Ending, List, PRIVATE_KINDS, Refusal};
+use zeolite_client::{Client, Ending, List, PRIVATE_KINDS, Refusal, Requester};
 use zeolite_proto::{Filter, Kind, Timestamp};
 
 use crate::machine::plan::scope::private_part;
@@ -42,7 +42,7 @@ impl AuthTrigger {
             self.waiting.clear();
         }
         if let Some(filter) = self.waiting.last().filter(|_| client.may_ask()) {
-            client.ask(Asker::LoginPrompt, std::slice::from_ref(filter));
+            client.ask(Requester::LoginPrompt, std::slice::from_ref(filter));
             self.is_asking = true;
         }
     }

@@ -10,7 +10,7 @@ use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use zeolite_client::{Asker, Client, Ending, List, Refusal, Refused, RequestId};
+use zeolite_client::{Client, Ending, List, Refusal, Refused, RequestId, Requester};
 use zeolite_proto::{Event, EventId, Filter, KindClass};
 
 use super::claims::{ClaimStatus, Claimant};
@@ -90,7 +90,7 @@ impl Batch {
 
 #[derive(Debug)]
 pub(in crate::machine) struct Download {
-    asker: Asker,
+    asker: Requester,
     limits: Limits,
     /// The filter to combine with the ids, for a relay that rejects ids-only filters.
     chunk: Option<Filter>,
@@ -118,7 +118,7 @@ pub(in crate::machine) struct Download {
 }
 
 impl Download {
-    pub(super) fn new(asker: Asker, limits: &Limits) -> Self {
+    pub(super) fn new(asker: Requester, limits: &Limits) -> Self {
         Self {
             asker,
             limits: limits.clone(),
@@ -335,7 +335,7 @@ impl Download {
     ) {
         ids.sort_unstable_by_key(|(missed, _)| missed.id);
         // Lookups need no control event: a false miss only causes a redundant upload.
-        let needs_control = is_retry && self.asker == Asker::Download;
+        let needs_control = is_retry && self.asker == Requester::Download;
         let is_asked = |id: &EventId| ids.iter().any(|(missed, _)| missed.id == *id);
         let control = self.control.filter(|control| needs_control && !is_asked(control));
         let chunk = self.chunk.clone().unwrap_or_default();
@@ -452,7 +452,7 @@ impl Download {
         }
         self.control_misses = 0;
         let misses_max = match self.asker {
-            Asker::Lookup => 1,
+            Requester::Lookup => 1,
             _ if self.is_unreliable => MISSES_MAX_UNRELIABLE,
             _ if batch.control.is_none() => {
                 let retry_round = batch.ids[0].0.misses + 1;

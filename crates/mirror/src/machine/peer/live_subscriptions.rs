@@ -7,13 +7,14 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use zeolite_client::{
-    Asker, BACKOFF_MAX, Backoff, Client, Ending, ListLimits, LiveForm, NextStep, Refusal, Refused,
-    RejectedRequest, RequestId, is_rare,
+    BACKOFF_MAX, Backoff, Client, Ending, ListLimits, LiveForm, NextStep, Refusal, Refused,
+    RejectedRequest, RequestId, Requester, is_rare,
 };
 use zeolite_proto::{Event, Filter, Timestamp};
 
 use super::probe::{ensure_condition, far_exceeds_limit};
 use crate::machine::limits::{CLOCK_SKEW_MAX, FILTERS_MAX};
+use crate::machine::plan::removals::is_for_requests;
 use crate::machine::plan::scope::{is_gift_wraps, private_part};
 
 /// Subscription slots reserved for the catch-up.
@@ -96,6 +97,8 @@ impl Subscription {
 pub(in crate::machine) struct Tail {
     /// The filters to subscribe to. Empty if live streaming is off.
     filters: Vec<Filter>,
+    /// How many filters at the end of the list are dropped if the relay rejects them.
+    optional_filters: usize,
     jitter: f64,
     pub eose_max: Duration,
     subscriptions: Vec<Subscription>,
@@ -116,7 +119,10 @@ impl Tail {
         Self { jitter, ..Self::default() }
     }
 
-    pub(super) fn set_filters(&mut self, filters: Vec<Filter>) {
+    /// `removals` are optional: if the relay rejects them, their requests wait for a catch-up.
+    pub(super) fn set_filters(&mut self, mut filters: Vec<Filter>, removals: &[Filter]) {
+        filters.extend_from_slice(removals);
+        self.optional_filters = removals.len();
         self.is_outdated |= self.built_with_limits.is_some() && self.filters != filters;
         self.filters = filters;
     }
@@ -243,7 +249,7 @@ impl Tail {
                 {
                     let filters =
                         subscription.filters.iter().map(|filter| live_filter(filter, form, wall));
-                    let id = client.ask(Asker::Tail, &filters.collect::<Vec<_>>());
+                    let id = client.ask(Requester::Tail, &filters.collect::<Vec<_>>());
                     subscription.id().into_iter().for_each(|former| client.close(former));
                     let wait = if subscription.is_overdue {
                         client.timeout()
@@ -401,6 +407,12 @@ impl Tail {
             }
         } else if self.adapt_to_refusal(at, &refused, client) != NextStep::GiveUp {
             return;
+        } else if self.optional_filters > 0
+            && (refused.is_objection() || refused.kind == Refusal::Auth)
+            && self.subscriptions[at].filters.iter().any(is_for_requests)
+        {
+            self.filters.truncate(self.filters.len() - std::mem::take(&mut self.optional_filters));
+            return self.restart(client);
         }
         let subscription = &mut self.subscriptions[at];
         // Once the subscription is lost for good, a catch-up shows whether the relay can still be read.

@@ -21,7 +21,7 @@ impl Peer {
 
     /// Subscribes to new events, on this connection and on all later ones.
     pub(in crate::machine) fn subscribe_live(&mut self) {
-        self.tail.set_filters(self.scope.live_filters());
+        self.tail.set_filters(self.scope.live_filters(), &self.removal_filters);
     }
 
     /// The Unix time up to which all new events were received. `None` if a subscription is down.

@@ -9,7 +9,7 @@ mod search_effort;
 
 use std::collections::VecDeque;
 
-use zeolite_client::{Asker, Client, Ending, Refusal, Refused, RequestId, is_rare};
+use zeolite_client::{Client, Ending, Refusal, Refused, RequestId, Requester, is_rare};
 use zeolite_proto::{EoseHint, Event, Timestamp};
 
 use self::page::{Page, PageSizes, PagerReport};
@@ -166,7 +166,7 @@ impl Paging {
             }
             capacity = capacity.saturating_sub(page.limit);
             is_alone = false;
-            let request = client.ask(Asker::Paging, page.filters());
+            let request = client.ask(Requester::Paging, page.filters());
             reader.in_flight = Some((request, page));
             self.events.push_back(PageEvent::Requested);
         }

@@ -1,6 +1,6 @@
 //! A small one-off `REQ` that tests a relay's behaviour. Its events are not mirrored.
 
-use zeolite_client::{Asker, Client, Ending, Refused, RequestId};
+use zeolite_client::{Client, Ending, Refused, RequestId, Requester};
 use zeolite_proto::{Event, Filter, Timestamp};
 
 /// A probe is cut off once it exceeds its `limit` by this many events.
@@ -59,7 +59,7 @@ impl Probe {
             && self.request.is_none()
             && client.may_ask()
         {
-            self.request = Some(client.ask(Asker::Probe, std::slice::from_ref(filter)));
+            self.request = Some(client.ask(Requester::Probe, std::slice::from_ref(filter)));
         }
     }
 

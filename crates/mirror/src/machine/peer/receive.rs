@@ -1,6 +1,6 @@
 //! Routes each relay message to the peer component that is waiting for it.
 
-use zeolite_client::{Action, Asker, Refusal, Refused, Reply, denies_login, denies_negentropy};
+use zeolite_client::{Action, Refusal, Refused, Reply, Requester, denies_login, denies_negentropy};
 use zeolite_proto::{Event, FromRelay};
 
 use super::paging::AddEventResult;
@@ -61,17 +61,17 @@ impl Peer {
         let wall = self.wall();
         let client = &mut self.client;
         let is_asked = match client.take_event(sub, &event) {
-            Some((Asker::Download, id)) => self.download.handle_event(id, event, client),
-            Some((Asker::Lookup, id)) => self.lookup.handle_event(id, event, client),
-            Some((Asker::Probe, _)) => self.probe.handle_event(event, client),
-            Some((Asker::Paging, id)) => {
+            Some((Requester::Download, id)) => self.download.handle_event(id, event, client),
+            Some((Requester::Lookup, id)) => self.lookup.handle_event(id, event, client),
+            Some((Requester::Probe, _)) => self.probe.handle_event(event, client),
+            Some((Requester::Paging, id)) => {
                 let taken = self.paging.handle_event(id, event, wall, client);
                 if taken == AddEventResult::Overflow {
                     self.events.push_back(PeerEvent::Fault("a page without end".into()));
                 }
                 taken != AddEventResult::Unsolicited
             }
-            Some((Asker::Tail, id)) => {
+            Some((Requester::Tail, id)) => {
                 self.tail.record_event(id, client);
                 // Ignore the echo of an upload, which may arrive before its `OK`.
                 if !self.upload.is_sending(&event.id()) {
@@ -79,8 +79,8 @@ impl Peer {
                 }
                 true
             }
-            Some((Asker::LoginPrompt, _)) => true,
-            Some((Asker::Session | Asker::Upload, _)) => false,
+            Some((Requester::LoginPrompt, _)) => true,
+            Some((Requester::Session | Requester::Upload, _)) => false,
             None => self.download.handle_late_event(event, client),
         };
         if !is_asked {
@@ -101,17 +101,17 @@ impl Peer {
         let wall = self.wall();
         let client = &mut self.client;
         match asker {
-            Asker::LoginPrompt => {
+            Requester::LoginPrompt => {
                 if let Some((text, is_served)) = self.auth_trigger.handle_end(&ending, client) {
                     self.events.push_back(PeerEvent::LoginRefused { text, is_served });
                 }
             }
-            Asker::Tail => self.tail.handle_end(id, ending, client),
-            Asker::Download => self.download.handle_end(id, ending, client),
-            Asker::Lookup => self.lookup.handle_end(id, ending, client),
-            Asker::Paging => self.paging.handle_end(id, ending, wall, client),
-            Asker::Probe => self.probe.handle_end(ending, client),
-            Asker::Session | Asker::Upload => {}
+            Requester::Tail => self.tail.handle_end(id, ending, client),
+            Requester::Download => self.download.handle_end(id, ending, client),
+            Requester::Lookup => self.lookup.handle_end(id, ending, client),
+            Requester::Paging => self.paging.handle_end(id, ending, wall, client),
+            Requester::Probe => self.probe.handle_end(ending, client),
+            Requester::Session | Requester::Upload => {}
         }
     }
 

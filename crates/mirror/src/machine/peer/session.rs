@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use zeolite_client::{Asker, Client, Ending, Refusal, Refused, wire};
+use zeolite_client::{Client, Ending, Refusal, Refused, Requester, wire};
 use zeolite_proto::Filter;
 
 use crate::machine::limits::FRAME_BYTES_MAX;
@@ -150,7 +150,7 @@ impl Session {
         self.open_disconnects = 0;
         self.refusal = None;
         client.note_progress();
-        client.note_answer(Asker::Session, sent_at, bytes);
+        client.note_answer(Requester::Session, sent_at, bytes);
         match wire::unhex(hex) {
             Some(response) => self.event = Some(SessionEvent::Response(response)),
             None => self.give_up(Refused::new(Refusal::Final, "frames are not hex"), client),
@@ -183,7 +183,7 @@ impl Session {
             // Treating this as permanent is safe, because pagination is the fallback.
             refused.kind = Refusal::Final;
         }
-        self.event = Some(match client.judge(Asker::Session, sent_at, refused) {
+        self.event = Some(match client.judge(Requester::Session, sent_at, refused) {
             Ending::Refused(refused) => SessionEvent::Refused(refused),
             _ => SessionEvent::Interrupted,
         });

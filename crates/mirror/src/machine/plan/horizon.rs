@@ -28,12 +28,10 @@ use zeolite_client::ListLimits;
 use zeolite_policy::Retention;
 use zeolite_proto::{Filter, Kind, PubKey, Timestamp};
 
-use super::filter_people::short_hash;
 use super::span::Span;
 use super::window::Window;
 
 /// A store's retention rules and eviction watermark.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Horizon {
     retention: Arc<Retention>,
@@ -48,17 +46,21 @@ impl Horizon {
     /// A hash of the retention rules. `None` if they are those of `earlier`, as long lists are slow to hash.
     pub(in crate::machine) fn new_rules(&self, earlier: Option<&Self>) -> Option<u64> {
         let is_same = earlier.is_some_and(|it| Arc::ptr_eq(&self.retention, &it.retention));
-        (!is_same).then(|| short_hash(format!("{:?}", self.retention.rules)))
+        (!is_same).then(|| self.retention.rules_fingerprint())
+    }
+
+    pub(in crate::machine) fn has_size_limit(&self) -> bool {
+        self.retention.bytes_max.is_some()
     }
 
     /// Whether the store has reached its size limit.
     pub(in crate::machine) fn is_full(&self) -> bool {
-        self.retention.bytes_max.is_some() && self.watermark.is_some()
+        self.has_size_limit() && self.watermark.is_some()
     }
 
     /// Whether the store may evict an event of this kind, and then accept it again.
     pub(in crate::machine) fn readmits_evicted(&self, kind: Kind) -> bool {
-        self.retention.bytes_max.is_some() && Retention::outlives_watermark(kind)
+        self.has_size_limit() && Retention::outlives_watermark(kind)
     }
 
     /// The cutoffs at this time. `None` if the store accepts events of any age.

@@ -7,6 +7,7 @@ use zeolite_client::{ListLimits, PRIVATE_KINDS, is_rare};
 use zeolite_proto::{EventRef, Filter, Kind};
 
 use super::filter_people::FilterPeople;
+use super::removals::admits;
 use super::window::{Chunk, Role, Window};
 use crate::settings::{Direction, Settings};
 
@@ -43,7 +44,8 @@ impl Scope {
         if settings.dir == Direction::Down {
             filters.iter_mut().for_each(Filter::imply_empty_d);
         }
-        Self::of_filters(&filters, settings.vanish)
+        let with_vanish = settings.vanish || filters.iter().any(|it| admits(it, Kind::DELETION));
+        Self::of_filters(&filters, with_vanish)
     }
 
     fn of_filters(main: &[Filter], with_vanish: bool) -> Self {
@@ -179,9 +181,10 @@ impl Scope {
     }
 
     pub(in crate::machine) fn has_private_kinds(&self) -> bool {
-        self.of(Role::Main)
-            .chain(self.of(Role::Private))
-            .any(|filter| private_part(filter).is_some())
+        self.of(Role::Main).chain(self.of(Role::Private)).any(|filter| {
+            private_part(filter).is_some()
+                || filter.kinds.iter().flatten().any(|kind| kind.is_author_only())
+        })
     }
 
     /// Whether the filters miss deletion requests by the authors of mirrored events.
@@ -190,14 +193,10 @@ impl Scope {
             filter.kinds.iter().flatten().any(|kind| !kind.is_ephemeral() && *kind != Kind::VANISH)
         };
         let has_all_deletions =
-            |filter: &Filter| filter.authors.is_none() && allows_kind(filter, Kind::DELETION);
+            |filter: &Filter| filter.authors.is_none() && admits(filter, Kind::DELETION);
         self.of(Role::Main).any(|filter| filter.authors.is_none() && is_stored(filter))
             && !self.of(Role::Main).any(has_all_deletions)
     }
-}
-
-fn allows_kind(filter: &Filter, kind: Kind) -> bool {
-    filter.kinds.as_deref().is_none_or(|kinds| kinds.contains(&kind))
 }
 
 /// Whether a filter requests only gift wraps.
@@ -208,7 +207,7 @@ pub(in crate::machine) fn is_gift_wraps(filter: &Filter) -> bool {
 /// The filter with only its private kinds; `None` if it has none.
 pub(in crate::machine) fn private_part(filter: &Filter) -> Option<Filter> {
     let kinds: Box<[Kind]> =
-        PRIVATE_KINDS.into_iter().filter(|kind| allows_kind(filter, *kind)).collect();
+        PRIVATE_KINDS.into_iter().filter(|kind| admits(filter, *kind)).collect();
     (!kinds.is_empty()).then(|| Filter { kinds: Some(kinds), ..filter.clone() })
 }
 
@@ -217,24 +216,23 @@ pub(in crate::machine) fn private_part(filter: &Filter) -> Option<Filter> {
 ///
 /// With `authors`, it covers only those authors, so that a one-author mirror doesn't import every
 /// deletion, and has no time bounds, since a deletion may be newer than its target. Without
-/// `authors`, it covers only the requests that `filter` itself matches.
+/// `authors`, it covers only the requests that `filter` itself matches; `removals` finds the others.
 fn deletion_filter(filter: &Filter, with_vanish: bool) -> Option<Filter> {
     let deletions = if filter.authors.is_some() {
         let mut kinds = vec![Kind::DELETION];
-        if with_vanish || allows_kind(filter, Kind::VANISH) {
+        if with_vanish || admits(filter, Kind::VANISH) {
             kinds.push(Kind::VANISH);
         }
         Filter { authors: filter.authors.clone(), kinds: Some(kinds.into()), ..Filter::default() }
     } else {
-        let kinds =
-            [Kind::DELETION, Kind::VANISH].into_iter().filter(|kind| allows_kind(filter, *kind));
+        let kinds = [Kind::DELETION, Kind::VANISH].into_iter().filter(|kind| admits(filter, *kind));
         Filter { kinds: Some(kinds.collect()), ..filter.clone() }
     };
     (!deletions.matches_nothing()).then_some(deletions)
 }
 
 fn is_part_of(deletions: &Filter, filter: &Filter) -> bool {
-    deletions.kinds.iter().flatten().all(|kind| allows_kind(filter, *kind))
+    deletions.kinds.iter().flatten().all(|kind| admits(filter, *kind))
         && *deletions == Filter { kinds: deletions.kinds.clone(), ..filter.clone() }
 }
 

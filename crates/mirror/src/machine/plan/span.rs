@@ -153,6 +153,15 @@ impl Spans {
         self.0.splice(first..end, older.into_iter().chain(newer));
     }
 
+    /// Joins the closest spans until there are at most `spans_max`.
+    pub(in crate::machine) fn coarsen(&mut self, spans_max: usize) {
+        while self.0.len() > spans_max
+            && let Some(closest) = self.0.array_windows().min_by_key(|[a, b]| b.since - a.until)
+        {
+            self.insert(closest[0].hull(closest[1]));
+        }
+    }
+
     /// Intersects this set with `other`.
     pub(in crate::machine) fn intersect_with(&mut self, other: &Self) {
         other.gaps(Span::ALL).iter().for_each(|gap| self.remove(gap));

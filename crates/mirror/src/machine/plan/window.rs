@@ -35,7 +35,7 @@ pub(in crate::machine) struct Chunk {
     pub role: Role,
     /// The chunk that this one was cut from, if it holds kept events behind the store's horizon.
     pub parent: Option<ChunkKey>,
-    /// Whether this is all of the parent behind the horizon, which is compared only for uploads.
+    /// Whether this is a part of the parent that is compared only for uploads.
     pub is_upload_only: bool,
     members: OnceLock<Option<FilterPeople>>,
 }
@@ -75,8 +75,8 @@ impl Window {
         self.child(filter, span, false)
     }
 
-    /// A window for uploading what the store still holds behind its horizon.
-    pub(super) fn upload_only(&self, span: Span) -> Self {
+    /// A window for uploading what the store holds in a span that is not downloaded.
+    pub(in crate::machine) fn upload_only(&self, span: Span) -> Self {
         self.child(&self.chunk.filter, span, true)
     }
 

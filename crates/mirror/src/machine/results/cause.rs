@@ -6,6 +6,7 @@ macro_rules! causes {
         /// that makes a mirror incomplete.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
+        #[derive(serde::Serialize, serde::Deserialize)]
         pub enum Cause {
             $($(#[doc = $meaning])+ $cause,)+
         }
@@ -69,8 +70,9 @@ causes! {
     Withheld = "withheld", note;
     /// The upstream returned no events at all, or no relay had any notes by a person you named.
     NothingShown = "nothing_shown", note;
-    /// The filter includes kind 4 or 1059, but the mirror did not authenticate, or its key cannot
-    /// read other people's messages. A client cannot tell how many of these events are hidden.
+    /// The filter includes messages, application data or drafts, but the mirror did not
+    /// authenticate, or its key cannot read other people's messages. A client cannot tell how many
+    /// of these events are hidden.
     PrivateKinds = "private_kinds", note;
     /// The filter excludes deletion requests, or the upstream refuses to serve them.
     NoDeletions = "no_deletions", note;
@@ -83,12 +85,15 @@ causes! {
     HeldBack = "held_back", note;
     /// The restore skipped replaceable events, because the filter would hide any newer versions.
     UncheckedVersions = "unchecked_versions", note;
+    /// The restore skipped replaceable events that no relay serves, because a newer version may have
+    /// been deleted or have expired.
+    MaybeWithdrawn = "maybe_withdrawn", note;
     /// The upstream refuses to serve some kinds, or requires authentication for them. The note
     /// lists them; other kinds are copied and streamed as usual. If it refuses every kind in the
     /// filter, the finding is the failure `refused`.
     RefusedKinds = "refused_kinds", note;
-    /// Protected events (NIP-70), which only their authors may publish, were not copied. Use
-    /// `--trust` to accept them.
+    /// Protected events (NIP-70), which only their authors may publish, were not copied. `--people`
+    /// keeps those of the people you name, and `--trust` accepts all of them.
     Protected = "protected", note;
     /// The local store's rules reject some events.
     RefusedHere = "refused_here", note;
@@ -111,10 +116,13 @@ causes! {
     /// The upstream requires authentication for events that anyone could read on your relay, so they
     /// were left out. Private kinds are still copied.
     MembersOnly = "members_only", failure;
-    /// Anyone can read your relay, so the mirror uses its key to download only private kinds.
+    /// Anyone can read your relay, so the mirror uses its key to download only private kinds. With
+    /// `--into` and without `--private`, it uses the key only to write.
     PublicOnly = "public_only", note;
     /// Protected events (NIP-70), which only their authors may publish, were not uploaded.
     ProtectedThere = "protected_there", note;
+    /// Events of private kinds were not uploaded. Use `--private` to send them to your own replica.
+    PrivateHeldBack = "private_held_back", note;
 }
 
 #[cfg(test)]

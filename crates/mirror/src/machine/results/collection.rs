@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use zeolite_proto::{EventId, PubKey, Timestamp};
 
+use super::wire::{self, Label};
+
 /// Per-relay and per-person results of a mirror that has several upstreams or collects people.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 #[non_exhaustive]
 pub struct Collection {
     /// The number of people collected, including follows.
@@ -59,7 +62,7 @@ impl Collection {
 }
 
 /// The sync result for one person in a [`Collection`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PersonReport {
     pub key: PubKey,
@@ -91,7 +94,7 @@ impl PersonReport {
 const NPUB_CHARS_SHOWN: usize = 13;
 
 /// Whether a person's own events were collected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum PersonState {
     /// One of the person's write relays was read completely.
@@ -114,7 +117,8 @@ impl PersonState {
 }
 
 /// The sync result for one upstream in a [`Collection`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 #[non_exhaustive]
 pub struct UpstreamReport {
     /// The URL. A configured one is formatted by [`shown`](crate::RelayAddress::shown).
@@ -130,7 +134,8 @@ pub struct UpstreamReport {
     /// Whether the relay has responded in this run. If not, `Refused` means it was never contacted.
     pub has_answered: bool,
     /// The sync method, "negentropy" or "req", once known.
-    pub method: Option<&'static str>,
+    #[serde(deserialize_with = "wire::optional_label")]
+    pub method: Option<Label>,
     /// The number of people whose events are requested from this relay.
     pub people: u64,
     /// The number of new events downloaded from this relay.
@@ -163,7 +168,7 @@ pub struct RestoreReport {
 }
 
 /// The sync status of an upstream.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum UpstreamState {
     /// Fully synced in its latest session, and currently disconnected.

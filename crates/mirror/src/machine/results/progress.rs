@@ -5,14 +5,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::cause::Cause;
 use super::collection::{Collection, UpstreamState};
+use super::wire::{self, Label};
 
 /// The `trouble` message while rate-limited without a time estimate.
 const THROTTLED: &str = "the relay limits the rate of events, and the time left is not known yet";
 
 /// What a mirror is currently doing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// Waiting for a connection, or for the local side to recover.
     #[default]
@@ -44,11 +47,13 @@ impl Phase {
 }
 
 /// A snapshot of a mirror's status.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Progress {
     pub phase: Phase,
     /// The sync method, "negentropy" or "req", once known.
-    pub method: Option<&'static str>,
+    #[serde(deserialize_with = "wire::optional_label")]
+    pub method: Option<Label>,
     pub counts: Counts,
     /// Ids waiting to be fetched.
     pub need_waiting: u64,
@@ -61,6 +66,7 @@ pub struct Progress {
     /// The latest catch-up's findings about missing events, most severe first.
     pub findings: Vec<Finding>,
     /// Per-upstream details when syncing several upstreams or people. Other fields are then totals.
+    #[serde(serialize_with = "wire::write_collection", deserialize_with = "wire::read_collection")]
     pub collection: Option<Arc<Collection>>,
 }
 
@@ -106,7 +112,7 @@ impl Progress {
 }
 
 /// A report of events that a mirror could not copy, or may have missed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Finding {
     pub cause: Cause,
@@ -117,10 +123,20 @@ pub struct Finding {
     /// A human-readable description of what is missing and why.
     pub what: String,
     /// What to try next.
-    pub advice: &'static str,
+    #[serde(deserialize_with = "wire::label")]
+    pub advice: Label,
 }
 
 impl Finding {
+    /// The note that an upload has left out `count` private events. `None` if there are none.
+    pub fn private_held_back(count: u64) -> Option<Self> {
+        let events = if count == 1 { "event" } else { "events" };
+        let what = format!("held back {count} private {events}, such as direct messages");
+        let advice = "to send them to your own replica, add --private, or set private = true in the \
+                      [[mirror]] table";
+        (count > 0).then(|| Self::new(Cause::PrivateHeldBack, false, count, what, advice))
+    }
+
     /// The upstream state that this failure implies.
     pub(crate) fn state(&self) -> UpstreamState {
         match self.cause {
@@ -141,7 +157,8 @@ impl Finding {
 }
 
 /// Counts everything that a mirror has done since its start.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Counts {
     /// Successful connections to the upstream, including reconnects.
     pub connections: u64,
@@ -184,9 +201,11 @@ pub struct Counts {
     /// Seconds with more events than a page holds, of which some may be missing.
     pub dense_seconds: u64,
     /// Downloads that the local side rejected, counted by reason.
-    pub refused_here: BTreeMap<&'static str, u64>,
+    #[serde(deserialize_with = "wire::counts")]
+    pub refused_here: BTreeMap<Label, u64>,
     /// Rejected uploads, counted by reason.
-    pub refused_there: BTreeMap<&'static str, u64>,
+    #[serde(deserialize_with = "wire::counts")]
+    pub refused_there: BTreeMap<Label, u64>,
 }
 
 impl Counts {
@@ -240,7 +259,7 @@ pub struct Summary {
 }
 
 /// Why a mirror ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End {
     /// Both sides match, except for differences accounted for in the counts.
     Converged,

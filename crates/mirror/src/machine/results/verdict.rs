@@ -277,7 +277,7 @@ pub(in crate::machine) fn conclude(
     };
     let observed = evidence.observed.iter().filter(|(cause, _)| is_worth_telling(**cause));
     let mut findings: Vec<Finding> =
-        observed.map(|(cause, observed)| describe(*cause, observed, settings)).collect();
+        observed.map(|(cause, observed)| describe(*cause, observed, settings, subject)).collect();
     if subject == SyncSubject::Filters && settings.dir != Direction::Up && scope.lacks_deletions() {
         let what = "deletions are not copied, since the filter's kinds leave out 5".to_owned();
         let advice = "add 5 to the kinds, or events that their authors delete stay here";
@@ -312,6 +312,7 @@ fn describe(
     cause: Cause,
     CauseObservations { examples, count }: &CauseObservations,
     settings: &Settings,
+    subject: SyncSubject,
 ) -> Finding {
     let is_failure = match cause {
         // In other modes, the mirror has fallen back to pagination.
@@ -349,6 +350,9 @@ fn describe(
         Observation::Redacted(_) => {
             "if the copy will not be publicly readable, pass --auth-key-file with a key that may \
              read them, or import an export of that relay"
+        }
+        Observation::Protected if subject == SyncSubject::People => {
+            "to keep an author's protected events, name that author in --people"
         }
         _ => advice(cause, settings),
     };
@@ -485,8 +489,8 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::ProtectedThere => "have the authors publish their protected events to that relay",
         Cause::PastNotRead => "--full reads everything again",
         Cause::Protected => {
-            "if you trust that relay, name it with --from, add --trust, and copy into a store (--db) \
-             that is not served publicly"
+            "back them up with --people and --db; or, if you operate that relay, add --trust and copy \
+             into a store (--db) that is not served publicly"
         }
         Cause::RefusedHere => {
             "change those rules (--all-authors lifts policy.authors_only), then retry with --full"
@@ -496,6 +500,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         | Cause::OnNoRelay
         | Cause::HeldBack
         | Cause::UncheckedVersions
+        | Cause::MaybeWithdrawn
         | Cause::PersonUnread
         | Cause::InboxUnread
         | Cause::RelayUnread
@@ -503,6 +508,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         | Cause::BlockListUnread
         | Cause::MembersOnly
         | Cause::PublicOnly
+        | Cause::PrivateHeldBack
         | Cause::ShrunkList => "",
     }
 }
@@ -574,6 +580,7 @@ mod tests {
             (r#"{"kinds":[1]}"#, &[Cause::NoDeletions]),
             (r#"{"kinds":[20001]}"#, &[]),
             (r#"{"kinds":[5,1059]}"#, &[Cause::PrivateKinds]),
+            (r#"{"kinds":[5,30078]}"#, &[Cause::PrivateKinds]),
         ] {
             let filter = Filter::from_json(filter).expect("a filter");
             let settings = Settings { filter, ..Settings::default() };

@@ -1,14 +1,18 @@
 //! Tracks the time spans that have been synced by pagination, for each chunk of the filters.
 //!
 //! A span counts as covered only once the local side has acknowledged all its events, which are
-//! then on disk. It is never read in full again. Because relays accept backdated events, covered
-//! spans are rescanned in three tiers. A tier exceeds its budget while it finds new events:
+//! then on disk. Because relays accept backdated events, covered spans are
+//! rescanned in three tiers. A tier exceeds its budget while it finds new events:
 //!
 //! | tier | when | where | budget in events |
 //! |---|---|---|---|
 //! | newest | each catch-up | from where the previous one ended | 1 in 400 |
 //! | recent | each audit | the last three days, in rotation | 1 in 50 |
-//! | past | each audit | the whole history, in rotation | all in 21 days |
+//! | past | each audit | the whole history, in rotation | all in 20 days |
+//!
+//! The budgets rest on an estimate of the upstream's size, and jobs with different time ranges share
+//! the rotation. They only spread the work: a span that the `past` tier has not reached in time
+//! expires, and is read again in full.
 //!
 //! The [`Digest`]s of the chunks that were compared by NIP-77 are kept here too. They are
 //! dropped whenever the local side may lack an event that it had.
@@ -20,6 +24,7 @@ use zeolite_client::PRIVATE_KINDS;
 use zeolite_proto::{Kind, Timestamp};
 
 use super::digest::Digest;
+use super::read_times::ReadTimes;
 use crate::machine::limits::DAY_S;
 use crate::machine::plan::filter_people::FilterPeople;
 use crate::machine::plan::span::{Span, Spans};
@@ -31,11 +36,15 @@ const RECENT_PERIOD_S: u64 = 3 * DAY_S;
 /// How long after its `created_at` an event may reach a relay, because of a slow signer or a wrong clock.
 const ARRIVAL_DELAY_MAX_S: u64 = 300;
 
-/// How long the `Past` rescan takes to read the whole history once. A rejected event may first stay
-/// marked for eight days, and must still arrive within 30.
-pub(in crate::machine) const FULL_RESCAN_PERIOD_S: u64 = 21 * DAY_S;
+/// How long the `Past` rescan takes to read the whole history once. Its pages overlap, so it needs
+/// some slack to renew each span before `SPAN_TTL_S`.
+pub(in crate::machine) const FULL_RESCAN_PERIOD_S: u64 = 20 * DAY_S;
 
-/// Caps the elapsed time in the `Past` rescan's budget, so that a long downtime does not cause one
+/// How long a span stays covered after it was read: until the 22nd daily run. A rejected event may
+/// first stay marked for eight days, and must still arrive within 30.
+const SPAN_TTL_S: u64 = 21 * DAY_S + DAY_S / 2;
+
+/// Caps the elapsed time in the `Past` rescan's budget, so that a downtime does not cause one
 /// large read. Daily runs get their full share.
 pub(in crate::machine) const RESCAN_STEP_MAX_S: u64 = DAY_S;
 
@@ -58,6 +67,7 @@ pub(in crate::machine) struct Ticket(pub u64);
 #[serde(default)]
 pub(in crate::machine) struct ChunkCoverage {
     spans: Spans,
+    read_times: ReadTimes,
     /// The approximate number of events in the spans, and their time range.
     events: u64,
     extent: Option<Span>,
@@ -69,6 +79,19 @@ pub(in crate::machine) struct ChunkCoverage {
     /// The people of a collector's chunk, so that later chunks can inherit its spans.
     #[serde(skip_serializing_if = "Option::is_none")]
     members: Option<FilterPeople>,
+}
+
+impl ChunkCoverage {
+    /// Removes a span, and its estimated share of the event count.
+    fn expire(&mut self, span: Span) {
+        let seconds = |span: Span| u128::from(span.until - span.since + 1);
+        if let Some(extent) = self.extent
+            && let Some(expired) = extent.intersect(span)
+        {
+            self.events -= (u128::from(self.events) * seconds(expired) / seconds(extent)) as u64;
+        }
+        self.spans.remove(span);
+    }
 }
 
 #[derive(Debug)]
@@ -124,10 +147,33 @@ impl Coverage {
     pub(in crate::machine) fn inherit_from_parents(&mut self, windows: &[Window], wall: Timestamp) {
         for window in windows {
             let Some(parent) = window.chunk.parent else { continue };
-            let inherited = self.chunks.get(&parent).map(|it| it.spans.within(window.span));
-            let covered = self.chunks.entry(window.chunk.key).or_default();
-            covered.spans.extend(inherited.unwrap_or_default().iter());
+            let mut covered = self.chunks.remove(&window.chunk.key).unwrap_or_default();
+            if let Some(parent) = self.chunks.get(&parent) {
+                covered.spans.extend(parent.spans.within(window.span).iter());
+                covered.read_times.inherit([&parent.read_times], window.span);
+            }
             covered.used_at = wall.0;
+            self.chunks.insert(window.chunk.key, covered);
+        }
+    }
+
+    /// Drops the parts of these windows that have not been read for too long.
+    pub(in crate::machine) fn expire(&mut self, windows: &[Window], wall: Timestamp) {
+        for window in windows {
+            let Some(covered) = self.chunks.get_mut(&window.chunk.key) else { continue };
+            // Older releases saved no times.
+            covered.spans.iter().for_each(|span| covered.read_times.fill(span, wall.0));
+            for expired in covered.read_times.expired(window.span, SPAN_TTL_S, wall).iter() {
+                let synced = covered.spans.within(expired);
+                synced.iter().for_each(|span| covered.expire(span));
+            }
+        }
+    }
+
+    /// Renews a span that the `Past` tier has rescanned.
+    pub(in crate::machine) fn renew(&mut self, chunk: ChunkKey, span: Span, wall: Timestamp) {
+        if let Some(covered) = self.chunks.get_mut(&chunk) {
+            covered.read_times.record(span, wall);
         }
     }
 
@@ -193,6 +239,7 @@ impl Coverage {
                 covered.extent = covered.extent.into_iter().chain(staged.extent).reduce(Span::hull);
             }
             covered.spans.extend(allowed.iter());
+            allowed.iter().for_each(|span| covered.read_times.record(span, wall));
             covered.used_at = wall.0;
             self.changes += 1;
         }
@@ -328,6 +375,9 @@ impl Coverage {
             common.events += parent.events / people as u64;
             common.extent = common.extent.into_iter().chain(parent.extent).reduce(Span::hull);
         }
+        let distinct: HashSet<_> = parents.iter().collect();
+        let times = distinct.into_iter().map(|key| &self.chunks[key].read_times);
+        common.read_times.inherit(times, Span::ALL);
         common
     }
 

@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use zeolite_client::{ConnectionHints, Habits};
+use zeolite_client::{ConnectionHints, RelayQuirks};
 
+use super::age_probes::AgeProbes;
 use super::base64_text;
 use super::coverage::ChunkCoverage;
 use super::digest::Digest;
+use super::floods::FloodDates;
 use super::rejections::{RejectionSample, SavedRejection};
 use crate::machine::plan::span::Span;
 use crate::machine::plan::window::ChunkKey;
@@ -22,10 +24,12 @@ use crate::machine::plan::window::ChunkKey;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    pub(in crate::machine) habits: Habits,
+    pub(in crate::machine) habits: RelayQuirks,
     pub(in crate::machine) pieces: BTreeMap<ChunkKey, ChunkCoverage>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::machine) outlines: BTreeMap<ChunkKey, Digest>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(in crate::machine) removal_passes: BTreeMap<u64, RemovalPasses>,
     pub(in crate::machine) unshown_kinds: Option<Vec<u16>>,
     pub(in crate::machine) state: State,
     pub(in crate::machine) ids: IdLists,
@@ -33,6 +37,13 @@ pub struct Record {
     /// In a restore, the rejected events for each reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::machine) reasons: BTreeMap<String, PackedIds>,
+}
+
+/// When the successful passes over one scope of deletion or vanish requests began, in Unix time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::machine) struct RemovalPasses {
+    pub latest: u64,
+    pub thorough: u64,
 }
 
 /// Concatenated ids of 32 bytes each, or their prefixes in [`IdLists`].
@@ -75,8 +86,12 @@ pub(in crate::machine) struct IdLists {
     #[serde(with = "base64_text")]
     pub refused: Vec<u8>,
     pub refused_sample: RejectionSample,
-    pub too_old_here: TooOld,
-    pub too_old_there: TooOld,
+    pub too_old_here: IdsWithReason,
+    pub too_old_there: IdsWithReason,
+    /// `None` in files of release 0.2.4 and earlier, whose rejections for age are not reliable.
+    pub age_probes: Option<AgeProbes>,
+    pub over_budget: IdsWithReason,
+    pub flood_dates: FloodDates,
     /// Uploads that release 0.2.3 took for too old, perhaps without sending them.
     #[serde(with = "base64_text", skip_serializing)]
     pub too_old: Vec<u8>,
@@ -98,9 +113,9 @@ pub(in crate::machine) struct IdLists {
     pub latest_uploads: Vec<u8>,
 }
 
-/// The events that one side has rejected for their age, and its latest message.
+/// Events whose rejection outlasts the weekly expiry, and the latest message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::machine) struct TooOld(pub PackedIds, pub String);
+pub(in crate::machine) struct IdsWithReason(pub PackedIds, pub String);
 
 /// Public events that the upstream once had. If one is lost, private events may be lost too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

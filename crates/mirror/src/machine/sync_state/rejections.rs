@@ -31,18 +31,30 @@ const DROPPED_KEY: u64 = 0;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::machine) struct Rejected {
     pub id: EventId,
+    /// See [`Rejected::author_prefix`].
+    pub author: u64,
     pub kind: Kind,
     pub created_at: u64,
 }
 
 impl Rejected {
     pub(in crate::machine) fn of(event: &Event) -> Self {
-        Self { id: event.id(), kind: event.kind(), created_at: event.created_at().0 }
+        Self {
+            id: event.id(),
+            author: Self::author_prefix(event),
+            kind: event.kind(),
+            created_at: event.created_at().0,
+        }
     }
 
-    /// For an event that is not at hand. It counts as very old.
+    /// The first 8 bytes of the author's key.
+    pub(in crate::machine) fn author_prefix(event: &Event) -> u64 {
+        u64::from_be_bytes(*event.pubkey().0.first_chunk().expect("a key has 32 bytes"))
+    }
+
+    /// For an event that is not at hand. It counts as very old, and as its author's only event.
     pub(in crate::machine) fn of_id(id: EventId) -> Self {
-        Self { id, kind: Kind(0), created_at: 0 }
+        Self { id, author: short_hash(id.to_string()), kind: Kind(0), created_at: 0 }
     }
 
     /// Whether the event is dated in the near future, so that a relay may accept it later.

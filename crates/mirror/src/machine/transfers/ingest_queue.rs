@@ -9,6 +9,7 @@ use crate::machine::limits::INGEST_BYTES_MAX;
 use crate::machine::peer::Capacity;
 use crate::machine::plan::window::ChunkKey;
 use crate::machine::sync_state::coverage::Ticket;
+use crate::machine::sync_state::rejections::Rejected;
 
 /// How an event was downloaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +25,7 @@ pub(in crate::machine) enum Origin {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::machine) struct Entry {
     pub origin: Origin,
+    pub author: u64,
     pub kind: Kind,
     pub created_at: u64,
     bytes: usize,
@@ -58,8 +60,14 @@ impl IngestQueue {
         let last = self.by_ticket.len() - 1;
         let ticket = Ticket(self.oldest.0 + last as u64);
         let bytes = event.record_bytes();
-        let entry =
-            Entry { origin, kind: event.kind(), created_at: event.created_at().0, bytes, ticket };
+        let entry = Entry {
+            origin,
+            author: Rejected::author_prefix(&event),
+            kind: event.kind(),
+            created_at: event.created_at().0,
+            bytes,
+            ticket,
+        };
         self.awaiting_outcome.insert(id, entry);
         self.by_ticket[last] += 1;
         self.bytes += bytes;

@@ -3,15 +3,17 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use zeolite_proto::EventId;
+use zeolite_proto::{EventId, Timestamp};
 
 use super::loss_detector::LossDetector;
 use crate::machine::limits::{
     DISCOVERED_REJECTED_IDS_MAX, PRESENT_IDS_MAX, RECENT_IDS_MAX, REJECTED_IDS_MAX,
 };
 use crate::machine::recent_ids::RecentIds;
-use crate::machine::sync_state::record::{IdLists, PackedIds, TooOld};
-use crate::machine::sync_state::rejections::RejectionSample;
+use crate::machine::sync_state::age_probes::AgeProbes;
+use crate::machine::sync_state::floods::FloodDates;
+use crate::machine::sync_state::record::{IdLists, IdsWithReason, PackedIds};
+use crate::machine::sync_state::rejections::{Rejected, RejectionSample};
 
 /// How long an ephemeral id is cached to prevent loops (in practice up to twice this). It far
 /// exceeds the propagation time through any chain of relays.
@@ -39,12 +41,16 @@ pub(in crate::machine) enum Mark {
     /// The local side, or the upstream, rejects the event for its age, which only grows.
     TooOldHere,
     TooOldThere,
+    /// The store's write budget has rejected the event, which stays out while there is a size limit.
+    OverBudget,
     /// The store has had this profile or list, so if the store is full and lacks it, it was evicted.
     Evictable,
     /// The upstream has the event but does not list it, or has superseded or deleted it.
     Unlisted,
     /// The upstream accepted the event during this catch-up, on this connection.
     Uploaded,
+    /// The event is private, and so is not copied from one relay to the other.
+    HeldBack,
     /// Uploading the event has failed since the latest audit.
     Failed,
     /// Since the latest audit, a relay has rejected the event, which is dated in the near future.
@@ -58,9 +64,10 @@ pub(in crate::machine) enum Mark {
 }
 
 impl Mark {
-    /// The marks that are saved across restarts. Those for age are first, so that clearing them in
+    /// The marks that are saved across restarts. Those for age come early, so that clearing them in
     /// order empties the samples.
-    pub(in crate::machine) const PERSISTED: [Self; 8] = [
+    pub(in crate::machine) const PERSISTED: [Self; 9] = [
+        Self::OverBudget,
         Self::TooOldHere,
         Self::TooOldThere,
         Self::Evictable,
@@ -86,6 +93,8 @@ pub(in crate::machine) struct Ledger {
     pub blocked_sample: RejectionSample,
     pub refused_sample: RejectionSample,
     pub withheld_sample: Vec<EventId>,
+    age_probes: AgeProbes,
+    pub flood_dates: FloodDates,
     /// The latest reason for each mark that has one.
     reasons: [String; MARK_COUNT],
     /// The latest uploads accepted by an upstream without NIP-77, oldest first, and a snapshot of
@@ -139,6 +148,7 @@ impl Ledger {
             Mark::Refused => self.refused_sample.clear_except(ids(Mark::TooOldThere)),
             Mark::Unlisted => self.refused_sample.unlisted = None,
             Mark::Withheld => self.withheld_sample.clear(),
+            Mark::OverBudget => self.flood_dates = FloodDates::default(),
             _ => {}
         }
         self.marks[mark as usize].clear();
@@ -148,6 +158,23 @@ impl Ledger {
     pub(super) fn mark_with_reason(&mut self, id: &EventId, mark: Mark, reason: &str) {
         reason.clone_into(&mut self.reasons[mark as usize]);
         self.mark(id, mark);
+    }
+
+    pub(super) fn mark_over_budget(&mut self, event: Rejected, reason: &str, wall: Timestamp) {
+        let ids = &mut self.marks[Mark::OverBudget as usize];
+        if ids.is_full() {
+            ids.clear();
+            self.flood_dates.close_listed();
+        }
+        self.flood_dates.add(event.created_at, wall);
+        self.mark_with_reason(&event.id, Mark::OverBudget, reason);
+    }
+
+    pub(super) fn unmark(&mut self, id: &EventId, mark: Mark) {
+        if self.has(id, mark) {
+            self.marks[mark as usize].remove(id);
+            self.changes += u64::from(Mark::PERSISTED.contains(&mark));
+        }
     }
 
     pub(in crate::machine) fn reason(&self, mark: Mark) -> String {
@@ -160,8 +187,9 @@ impl Ledger {
     }
 
     pub(in crate::machine) fn is_rejected_locally(&self, id: &EventId) -> bool {
-        [Mark::Outdated, Mark::Evictable, Mark::Early].into_iter().any(|mark| self.has(id, mark))
-            || self.is_blocked(id)
+        let marks =
+            [Mark::Outdated, Mark::Evictable, Mark::Early, Mark::HeldBack, Mark::OverBudget];
+        marks.into_iter().any(|mark| self.has(id, mark)) || self.is_blocked(id)
     }
 
     pub(super) fn is_blocked(&self, id: &EventId) -> bool {
@@ -175,7 +203,8 @@ impl Ledger {
 
     /// Whether another upload of this event is expected to change nothing.
     pub(super) fn is_upload_final(&self, id: &EventId) -> bool {
-        [Mark::Refused, Mark::TooOldThere, Mark::Unlisted].into_iter().any(|it| self.has(id, it))
+        let marks = [Mark::Refused, Mark::TooOldThere, Mark::Unlisted, Mark::HeldBack];
+        marks.into_iter().any(|mark| self.has(id, mark))
     }
 
     /// Records that the upstream does not have an event that it has accepted.
@@ -287,14 +316,17 @@ impl Ledger {
     /// Exports the part of the ledger that is saved across restarts.
     pub(in crate::machine) fn to_saved_lists(&self) -> IdLists {
         let ids = |mark: Mark| self.marks[mark as usize].to_bytes();
-        let too_old = |mark: Mark| TooOld(PackedIds(ids(mark)), self.reason(mark));
+        let with_reason = |mark: Mark| IdsWithReason(PackedIds(ids(mark)), self.reason(mark));
         IdLists {
             outdated: ids(Mark::Outdated),
             withheld: ids(Mark::Withheld),
             blocked: ids(Mark::Blocked),
             refused: ids(Mark::Refused),
-            too_old_here: too_old(Mark::TooOldHere),
-            too_old_there: too_old(Mark::TooOldThere),
+            too_old_here: with_reason(Mark::TooOldHere),
+            too_old_there: with_reason(Mark::TooOldThere),
+            age_probes: Some(self.age_probes.clone()),
+            over_budget: with_reason(Mark::OverBudget),
+            flood_dates: self.flood_dates.clone(),
             too_old: Vec::new(),
             evictable: ids(Mark::Evictable),
             unlisted: ids(Mark::Unlisted),
@@ -313,9 +345,17 @@ impl Ledger {
         self.marks[Mark::Blocked as usize].extend_from_bytes(&lists.blocked);
         self.marks[Mark::Refused as usize].extend_from_bytes(&lists.refused);
         self.marks[Mark::Refused as usize].extend_from_bytes(&lists.too_old);
-        for (mark, TooOld(ids, reason)) in
-            [(Mark::TooOldHere, &lists.too_old_here), (Mark::TooOldThere, &lists.too_old_there)]
-        {
+        let (here, there) = match lists.age_probes {
+            Some(_) => (Mark::TooOldHere, Mark::TooOldThere),
+            None => (Mark::Blocked, Mark::Refused),
+        };
+        self.age_probes = lists.age_probes.clone().unwrap_or_default();
+        self.flood_dates = lists.flood_dates.clone();
+        for (mark, IdsWithReason(ids, reason)) in [
+            (here, &lists.too_old_here),
+            (there, &lists.too_old_there),
+            (Mark::OverBudget, &lists.over_budget),
+        ] {
             self.marks[mark as usize].extend_from_bytes(&ids.0);
             self.reasons[mark as usize].clone_from(reason);
         }
@@ -333,7 +373,70 @@ impl Ledger {
     }
 }
 
+/// The events that a relay has rejected for their age. They have the mark `TooOldThere`, or
+/// `TooOldHere` if that is the `--into` relay.
+impl Ledger {
+    /// Returns false if no probe can stand for the event, so that its rejection must expire.
+    pub(super) fn add_age_probe(&mut self, event: Rejected) -> bool {
+        self.age_probes.add(event)
+    }
+
+    /// Makes the next comparison send the probes again.
+    pub(in crate::machine) fn release_age_probes(&mut self) {
+        self.age_probes.are_released = true;
+        for id in self.age_probes.ids() {
+            self.marks[Mark::TooOldHere as usize].remove(&id);
+            self.marks[Mark::TooOldThere as usize].remove(&id);
+        }
+    }
+
+    /// Returns true if a released probe was not rejected for its age again. Call it after the transfers.
+    pub(in crate::machine) fn check_age_probes(&mut self) -> bool {
+        let were_released = std::mem::take(&mut self.age_probes.are_released);
+        let is_too_old = |id| self.has(&id, Mark::TooOldHere) || self.has(&id, Mark::TooOldThere);
+        were_released && !self.age_probes.ids().all(is_too_old)
+    }
+
+    pub(in crate::machine) fn forget_age_probes(&mut self) {
+        self.age_probes = AgeProbes::default();
+        self.changes += 1;
+    }
+}
+
 /// An id's first 8 bytes. The chance of a false match among two million ids is 1 in 10^13.
 fn id_prefix(id: &EventId) -> u64 {
     u64::from_be_bytes(*id.0.first_chunk().expect("an id has 32 bytes"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::plan::span::Span;
+
+    #[test]
+    fn flood_that_overflows_the_list_stays_known_by_its_dates() {
+        let wall = Timestamp(1_000_000);
+        let flood = (0..1_000_u64).map(|at| {
+            let mut id = [0; 32];
+            id[..8].copy_from_slice(&at.to_be_bytes());
+            Rejected { created_at: 500_000 + 7 * at, ..Rejected::of_id(EventId(id)) }
+        });
+        let mut ledger = Ledger::new(100, 100);
+        let from_the_future =
+            Rejected { created_at: wall.0 + 9, ..Rejected::of_id(EventId([9; 32])) };
+        ledger.mark_over_budget(from_the_future, "", wall);
+        for (at, event) in flood.clone().enumerate() {
+            assert_eq!(ledger.flood_dates.closed.is_empty(), at < 100, "{at}");
+            ledger.mark_over_budget(event, "", wall);
+            let saved = ledger.to_saved_lists();
+            ledger = Ledger::new(100, 100);
+            ledger.restore(&saved);
+        }
+        let closed = &ledger.flood_dates.closed;
+        for event in flood {
+            let is_listed = ledger.has(&event.id, Mark::OverBudget);
+            assert!(is_listed || closed.covers(Span::second(event.created_at)));
+        }
+        assert!(closed.iter().all(|span| span.since >= 500_000 && span.until < 507_000));
+    }
 }

@@ -42,7 +42,8 @@ impl LossDetector {
     }
 
     pub(super) fn on_served(&mut self, event: &Event) {
-        if !PRIVATE_KINDS.contains(&event.kind()) && !event.kind().is_ephemeral() {
+        let kind = event.kind();
+        if !PRIVATE_KINDS.contains(&kind) && !kind.is_author_only() && !kind.is_ephemeral() {
             self.served.insert(&event.id(), 0);
         }
     }

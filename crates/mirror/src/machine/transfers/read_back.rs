@@ -64,7 +64,7 @@ impl ReadBack {
     /// Records whether a relay may legitimately not serve this event. Call it before uploading.
     pub(in crate::machine) fn classify(&mut self, event: &Event) {
         let kind = event.kind();
-        if PRIVATE_KINDS.contains(&kind) || kind.is_ephemeral() {
+        if PRIVATE_KINDS.contains(&kind) || kind.is_author_only() || kind.is_ephemeral() {
             self.mark_hidden(&event.id());
         } else if let Some(filter) = newer_versions_filter(event) {
             self.exemptions.insert(&event.id(), Exemption::Obsolete as u8);

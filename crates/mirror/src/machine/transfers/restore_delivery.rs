@@ -179,7 +179,9 @@ impl Delivery {
                     DeliveryStatus::Accepted | DeliveryStatus::Served | DeliveryStatus::Superseded,
                 ) => true,
                 Some(DeliveryStatus::Dropped) => UNSTORED_KINDS.contains(kind),
-                Some(DeliveryStatus::Unsent | DeliveryStatus::Refused(_)) => false,
+                // A relay may reject a request to vanish from another relay.
+                Some(DeliveryStatus::Refused(_)) => *kind == Kind::VANISH,
+                Some(DeliveryStatus::Unsent) => false,
             };
             (*id, has_arrived)
         })

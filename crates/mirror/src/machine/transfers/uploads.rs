@@ -1,6 +1,8 @@
 //! Selects local events for upload, and interprets the upstream's responses.
 
-use zeolite_client::{UploadEvent, UploadOutcome, UploadReason, is_too_old, prefix};
+use zeolite_client::{
+    UploadEvent, UploadOutcome, UploadReason, is_too_old, prefix, reports_deletion,
+};
 use zeolite_proto::{Event, EventId, Timestamp};
 
 use super::read_back::DROPPED;
@@ -11,14 +13,6 @@ use crate::machine::sync_state::rejections::Rejected;
 
 /// With `live_only`, the upload queue is this many times larger, because no audit will recover a dropped event.
 const LIVE_ONLY_QUEUE_FACTOR: usize = 4;
-
-/// Suffixes of the messages with which relays reject an event that its author has deleted.
-const DELETED_SUFFIXES: [&str; 4] = [
-    "deleted by its author",
-    "user requested deletion",
-    "event is deleted",
-    "event has been deleted",
-];
 
 impl Transfers {
     /// Whether it is still unknown if the upstream has this local event.
@@ -115,6 +109,9 @@ impl Transfers {
     pub(in crate::machine) fn send_live(&mut self, event: Event, peer: &mut Peer) -> bool {
         let id = event.id();
         if event.kind().is_never_relayed() || !self.scope.may_upload(event.view()) {
+            return true;
+        }
+        if self.hold_back(&event) {
             return true;
         }
         if event.kind().is_ephemeral() {
@@ -220,7 +217,8 @@ impl Transfers {
             return self.ledger.mark_dropped(&event.id);
         }
         // A restore saves its own list for each reason, which expire together.
-        let is_lasting = is_too_old(reason) && self.delivery.is_none();
+        let is_lasting =
+            is_too_old(reason) && self.delivery.is_none() && self.ledger.add_age_probe(event);
         let mark = if is_lasting { Mark::TooOldThere } else { Mark::Refused };
         self.ledger.mark_with_reason(&event.id, mark, reason);
         self.ledger.refused_sample.add(event, reason, wall);
@@ -293,10 +291,6 @@ impl Transfers {
             }
         }
     }
-}
-
-fn reports_deletion(text: &str) -> bool {
-    text.starts_with("deleted:") || DELETED_SUFFIXES.iter().any(|it| text.ends_with(it))
 }
 
 /// Maps the rejection of an author-deleted event to `Superseded`, so that it is not a failure.

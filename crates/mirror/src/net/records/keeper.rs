@@ -1,6 +1,5 @@
 //! Loads and saves one mirror's sync state, and invalidates it when the store changes.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs;
 use std::io;
@@ -11,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 use zeolite_plugin::revision;
-use zeolite_proto::Filter;
+use zeolite_proto::{Filter, LogThrottle};
 
 use super::{
     Records, RejectionInputs, StoreCheckpoint, SyncStateFile, VERSION, digest, prepare_dir,
@@ -262,11 +261,7 @@ fn read_valid_state(
 
 /// Rate-limits each warning per mirror. The table is process-wide, like the log.
 fn is_warning_due(mirror: &str, warning: &'static str) -> bool {
-    static LAST_WARNED: Mutex<BTreeMap<(String, &str), Instant>> = Mutex::new(BTreeMap::new());
-    let mut given = LAST_WARNED.lock();
-    given.retain(|_, at| at.elapsed() < WARNING_INTERVAL);
-    let key = (mirror.to_owned(), warning);
-    let is_due = !given.contains_key(&key);
-    given.entry(key).or_insert_with(Instant::now);
-    is_due
+    static WARNINGS: Mutex<LogThrottle<(String, &str)>> =
+        Mutex::new(LogThrottle::new(1, WARNING_INTERVAL));
+    WARNINGS.lock().allows((mirror.to_owned(), warning), Instant::now().into_std())
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use zeolite_client::is_rare;
 
 use crate::machine::plan::horizon::Cut;
-use crate::machine::plan::span::Spans;
+use crate::machine::plan::span::{Span, Spans};
 use crate::machine::plan::window::{Role, Window};
 use crate::settings::Direction;
 
@@ -105,6 +105,23 @@ impl Queue {
             }
         }
         cut.recent
+    }
+
+    /// Takes the dates of a flood out of the `changed` spans, and queues them for uploads only.
+    pub(super) fn skip_flood(
+        &mut self,
+        window: &Window,
+        flood: &Spans,
+        changed: &mut Spans,
+        dir: Direction,
+    ) {
+        let mut skipped = changed.clone();
+        skipped.intersect_with(flood);
+        skipped.iter().for_each(|span| changed.remove(span));
+        if let Some(span) = skipped.iter().reduce(Span::hull).filter(|_| dir.is_up()) {
+            let task = CompareTask::new(window.upload_only(span), false);
+            self.waiting.push_back(CompareTask { changed: Some(skipped), ..task });
+        }
     }
 
     /// Hands all windows with this role to pagination, or every window if the role is `Main`.

@@ -15,7 +15,7 @@ mod stall;
 
 use std::collections::HashSet;
 
-use zeolite_client::{Bounds, Knowledge};
+use zeolite_client::{Bounds, LearnedLimits};
 use zeolite_proto::{EoseHint, Event, Filter, Timestamp};
 
 use super::backward_search::BackwardSearch;
@@ -166,7 +166,7 @@ impl Pager {
     }
 
     /// The next request; `None` at the end.
-    pub(super) fn next(&self, sizes: PageSizes, known: &Knowledge) -> Option<Page> {
+    pub(super) fn next(&self, sizes: PageSizes, known: &LearnedLimits) -> Option<Page> {
         let habits = known.habits();
         let page = |filter: &Filter, since, until, limit| {
             Page::new(filter, Span { since, until }, limit, habits.bounds)
@@ -250,7 +250,7 @@ impl Pager {
         page: &Page,
         sizes: PageSizes,
         wall: Timestamp,
-        known: &mut Knowledge,
+        known: &mut LearnedLimits,
     ) -> Vec<PagerReport> {
         let mut reports = Vec::new();
         let out = &mut reports;
@@ -298,7 +298,7 @@ impl Pager {
         &mut self,
         page: &Page,
         sizes: PageSizes,
-        known: &mut Knowledge,
+        known: &mut LearnedLimits,
         out: &mut Vec<PagerReport>,
     ) {
         if matches!(self.step, Step::Page)
@@ -341,7 +341,7 @@ impl Pager {
     fn check_overlap(
         &mut self,
         page: &Page,
-        known: &mut Knowledge,
+        known: &mut LearnedLimits,
         out: &mut Vec<PagerReport>,
     ) -> bool {
         if self.overlap.is_empty() || self.consistency.is_inconsistent() {
@@ -403,7 +403,7 @@ impl Pager {
         page: &Page,
         inside: Span,
         sizes: PageSizes,
-        known: &mut Knowledge,
+        known: &mut LearnedLimits,
         out: &mut Vec<PagerReport>,
     ) {
         let mut times: Vec<u64> = page.within(inside).map(|(time, _)| time.0).collect();
@@ -432,7 +432,12 @@ impl Pager {
         self.step = Step::Page;
     }
 
-    fn handle_short_span(&mut self, page: &Page, known: &Knowledge, out: &mut Vec<PagerReport>) {
+    fn handle_short_span(
+        &mut self,
+        page: &Page,
+        known: &LearnedLimits,
+        out: &mut Vec<PagerReport>,
+    ) {
         if page.ignores_until() {
             return self.give_up(PagingFlaw::IgnoresUntil, out);
         }

@@ -1,7 +1,7 @@
 //! Rereads a limited number of events in a synced span, newest first, to find backdated events. It
 //! does not establish completeness.
 
-use zeolite_client::Knowledge;
+use zeolite_client::LearnedLimits;
 use zeolite_proto::EoseHint;
 
 use super::page::Page;
@@ -34,7 +34,7 @@ impl Rescanner {
     }
 
     /// Handles a page. Returns the timestamp of a possibly truncated second that it skips.
-    pub(super) fn handle_page(&mut self, page: &Page, known: &Knowledge) -> Option<u64> {
+    pub(super) fn handle_page(&mut self, page: &Page, known: &LearnedLimits) -> Option<u64> {
         let rest = self.rest?;
         let is_last = page.hint == EoseHint::Finish || page.has_older_than(rest.since);
         self.rest = page.extent(rest).filter(|_| !is_last).and_then(|extent| {

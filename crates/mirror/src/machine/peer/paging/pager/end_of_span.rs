@@ -1,7 +1,7 @@
 //! Detects the end of a span: once pages return nothing new, the pager searches past the cursor
 //! until it finds older events or can rule them out.
 
-use zeolite_client::Knowledge;
+use zeolite_client::LearnedLimits;
 use zeolite_proto::{EoseHint, Timestamp};
 
 use super::{Pager, Step};
@@ -30,7 +30,7 @@ impl Pager {
         page: &Page,
         edge: usize,
         (sizes, wall): (PageSizes, Timestamp),
-        known: &mut Knowledge,
+        known: &mut LearnedLimits,
         out: &mut Vec<PagerReport>,
     ) {
         let has_older = page.extent(page.span).is_some();
@@ -54,7 +54,7 @@ impl Pager {
         }
     }
 
-    fn search_effort(&self, known: &Knowledge, wall: Timestamp) -> SearchEffort {
+    fn search_effort(&self, known: &LearnedLimits, wall: Timestamp) -> SearchEffort {
         if known.habits().hides_events {
             SearchEffort::Full
         } else if self.options.is_thorough {
@@ -65,7 +65,7 @@ impl Pager {
     }
 
     /// Whether to skip [`Step::Below`] after an empty first page, which it would only repeat.
-    pub(super) fn skips_below_step(&self, known: &Knowledge) -> bool {
+    pub(super) fn skips_below_step(&self, known: &LearnedLimits) -> bool {
         let is_whole = self.has_seen_no_events() && self.window.span == Span::ALL;
         is_whole
             && self.options.is_thorough
@@ -75,7 +75,7 @@ impl Pager {
     pub(super) fn handle_search_outcome(
         &mut self,
         outcome: SearchOutcome,
-        known: &mut Knowledge,
+        known: &mut LearnedLimits,
         out: &mut Vec<PagerReport>,
     ) {
         match outcome {

@@ -1,6 +1,6 @@
 //! Decides the next step after a page without new events.
 
-use zeolite_client::Knowledge;
+use zeolite_client::LearnedLimits;
 
 use super::{LIMIT_GROWTH, Pager, Past, Step};
 use crate::machine::peer::paging::backward_search::SearchOutcome;
@@ -31,7 +31,7 @@ impl Pager {
         &mut self,
         page: &Page,
         sizes: PageSizes,
-        known: &mut Knowledge,
+        known: &mut LearnedLimits,
         out: &mut Vec<PagerReport>,
     ) {
         self.overlap.retain(|(time, _)| time.0 <= self.cursor);
@@ -51,7 +51,7 @@ impl Pager {
         }
     }
 
-    fn step_after_stall(&self, page: &Page, sizes: PageSizes, known: &Knowledge) -> Next {
+    fn step_after_stall(&self, page: &Page, sizes: PageSizes, known: &LearnedLimits) -> Next {
         let edge = self.overlap.len();
         let largest = known.largest_answer();
         let is_short_gap = self.options.past == Past::JustRead && self.stats.count == 0;

@@ -1,0 +1,335 @@
+//! Copies the deletion and vanish requests that the filters do not match, if they remove an event on
+//! the receiving side. See [`RemovalScope`].
+//!
+//! ```text
+//!   the live subscription ---------------------+
+//!   the requests since the previous pass ------+--> look up their targets --> copy or drop
+//!   a search for requests of any date ---------+    on the receiving side
+//! ```
+//!
+//! A pass precedes the other transfers of each catch-up, and live requests are handled between
+//! catch-ups. The search finds requests that arrived long after their `created_at`. It covers only the
+//! newest events, except in a *thorough* pass, which is made weekly and whenever there is no sync state.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use zeolite_proto::{Address, Event, Filter, Timestamp};
+use zeolite_store::removes;
+
+use super::context::Context;
+use crate::machine::interface::{ComparisonId, Effect, QueryPurpose, QueryResult, ReconcileError};
+use crate::machine::limits::WEEK_S;
+use crate::machine::peer::PageEvent;
+use crate::machine::peer::query::Query;
+use crate::machine::plan::removals::{RemovalScope, target_filters};
+use crate::machine::plan::span::Span;
+use crate::machine::results::verdict::Observation;
+use crate::machine::sync_state::coverage::Ticket;
+use crate::machine::sync_state::record::RemovalPasses;
+use crate::settings::Direction;
+
+/// How far a pass reaches back before the previous one, for clock skew and slow delivery.
+const OVERLAP_S: u64 = 600;
+
+/// How many of the newest events a search reads from a store, and from a relay.
+const NEWEST_IN_STORE: u64 = 200;
+const NEWEST_AT_RELAY: u64 = 16;
+
+/// The record bytes of the requests whose targets are looked up together: about 150 requests.
+const BATCH_BYTES_MAX: usize = 32 << 10;
+
+/// The record bytes of the live requests that may wait. The next pass finds any others.
+const LIVE_BYTES_MAX: usize = 4 << 20;
+
+/// A query to run, for the scope with this index.
+#[derive(Debug)]
+struct Task {
+    scope: usize,
+    purpose: QueryPurpose,
+    filter: Filter,
+}
+
+#[derive(Debug)]
+enum Running {
+    Local(ComparisonId),
+    Upstream(Box<Query>),
+}
+
+#[derive(Debug)]
+struct Pass {
+    /// What to save for each scope if the pass succeeds.
+    times: BTreeMap<u64, RemovalPasses>,
+    /// The requests that it has read, each with the index of its scope.
+    found: VecDeque<(usize, Event)>,
+    local_failures_before: u64,
+    has_failed: bool,
+}
+
+#[derive(Debug, Default)]
+pub(in crate::machine) struct Removals {
+    scopes: Vec<RemovalScope>,
+    /// The sync state, by [`RemovalScope::key`].
+    pub times: BTreeMap<u64, RemovalPasses>,
+    pass: Option<Pass>,
+    live: VecDeque<(usize, Event)>,
+    live_bytes: usize,
+    /// The requests whose targets are being looked up. All have the same scope.
+    batch: Vec<(usize, Event)>,
+    /// Completes once the events that were downloaded before the batch are stored.
+    barrier: Option<Ticket>,
+    /// A stack, so that the results of one query are dealt with before more are read.
+    tasks: Vec<Task>,
+    running: Option<(Task, Running)>,
+}
+
+impl Removals {
+    pub(super) fn new(scopes: Vec<RemovalScope>) -> Self {
+        Self { scopes, ..Self::default() }
+    }
+
+    /// Queues a new event if it is a request in one of the scopes, and returns whether it is.
+    pub(in crate::machine) fn offer_live(&mut self, event: &Event, direction: Direction) -> bool {
+        let has_event =
+            |it: &RemovalScope| it.direction == direction && it.requests.matches(event.view());
+        let Some(scope) = self.scopes.iter().position(has_event) else { return false };
+        if self.live_bytes < LIVE_BYTES_MAX {
+            self.live_bytes += event.record_bytes();
+            self.live.push_back((scope, event.clone()));
+        }
+        true
+    }
+
+    /// Abandons the pass and the queries. The caller cancels the upstream's pagination.
+    pub(super) fn cancel(&mut self) {
+        let batch = std::mem::take(&mut self.batch);
+        if self.pass.take().is_none() {
+            self.live_bytes += batch.iter().map(|(_, it)| it.record_bytes()).sum::<usize>();
+            self.live.extend(batch);
+        }
+        self.barrier = None;
+        self.tasks.clear();
+        self.running = None;
+    }
+
+    pub(super) fn begin_pass(&mut self, ctx: &Context<'_>) {
+        self.cancel();
+        let now = ctx.peer.wall().0;
+        let mut times = BTreeMap::new();
+        for (index, scope) in self.scopes.iter().enumerate() {
+            let mut push =
+                |purpose, filter| self.tasks.push(Task { scope: index, purpose, filter });
+            let previous = self.times.get(&scope.key()).filter(|it| it.latest <= now);
+            let thorough = previous.map(|it| it.thorough).filter(|at| now < at + WEEK_S);
+            let reads_store = ctx.transfers.has_store
+                && (scope.is_searchable() || scope.direction == Direction::Up);
+            let newest = if reads_store { NEWEST_IN_STORE } else { NEWEST_AT_RELAY };
+            let limit = match (thorough, scope.is_searchable()) {
+                (None, true) => None,
+                // One event shows that there is a copy, for which all requests are then read.
+                (None, false) => Some(1),
+                (Some(_), _) => Some(newest),
+            };
+            if thorough.is_none() || scope.is_searchable() {
+                for filter in &scope.copied {
+                    push(QueryPurpose::Copy, Filter { limit, ..filter.clone() });
+                }
+            } else {
+                push(QueryPurpose::Requests, Filter { limit, ..scope.requests.clone() });
+            }
+            if let Some(previous) = previous {
+                let since = Timestamp(previous.latest.saturating_sub(OVERLAP_S));
+                push(QueryPurpose::Requests, scope.requests.clone().since(since));
+            }
+            times.insert(
+                scope.key(),
+                RemovalPasses { latest: now, thorough: thorough.unwrap_or(now) },
+            );
+        }
+        let local_failures_before = ctx.transfers.local_failures;
+        self.pass =
+            Some(Pass { times, found: VecDeque::new(), local_failures_before, has_failed: false });
+    }
+
+    /// Makes as much progress as possible. Returns true if no work is left.
+    pub(in crate::machine) fn pump(&mut self, ctx: &mut Context<'_>) -> bool {
+        loop {
+            let has_ended = |(_, running): &mut (Task, Running)| {
+                matches!(running, Running::Upstream(_)) && ctx.peer.paging.is_idle()
+            };
+            if let Some((task, Running::Upstream(query))) = self.running.take_if(has_ended) {
+                self.on_result(task, query.finish(), ctx);
+            }
+            if self.running.is_some() {
+                return false;
+            }
+            if self.tasks.last().is_none_or(|task| task.purpose != QueryPurpose::Targets) {
+                self.next_batch(ctx);
+            }
+            if !self.batch.is_empty() && !self.has_targets_settled(ctx) {
+                return false;
+            }
+            match self.tasks.pop() {
+                Some(task) => self.start(task, ctx),
+                None => return self.end_pass(ctx),
+            }
+        }
+    }
+
+    /// Drops the requests that turned out to remove nothing, and plans the lookups for the next ones.
+    fn next_batch(&mut self, ctx: &mut Context<'_>) {
+        loop {
+            self.batch.clear();
+            let queue = self.pass.as_mut().map_or(&mut self.live, |pass| &mut pass.found);
+            let Some(&(scope, _)) = queue.front() else { return };
+            let (mut requests, mut bytes) = (Vec::new(), 0);
+            while let Some((_, request)) =
+                queue.pop_front_if(|(of, _)| *of == scope && bytes < BATCH_BYTES_MAX)
+            {
+                bytes += request.record_bytes();
+                requests.push(request);
+            }
+            if self.pass.is_none() {
+                self.live_bytes -= bytes;
+            }
+            let is_down = self.scopes[scope].direction == Direction::Down;
+            let filters = target_filters(&requests, is_down && ctx.transfers.has_store);
+            if !filters.is_empty() {
+                let task = |filter| Task { scope, purpose: QueryPurpose::Targets, filter };
+                self.tasks.extend(filters.into_iter().map(task));
+                self.batch.extend(requests.into_iter().map(|request| (scope, request)));
+                self.barrier = is_down.then(|| ctx.transfers.inbox.take_ticket());
+                return;
+            }
+        }
+    }
+
+    /// Whether the events that may still have been on their way to the receiving side have arrived.
+    fn has_targets_settled(&self, ctx: &Context<'_>) -> bool {
+        match self.barrier {
+            Some(barrier) => ctx.transfers.inbox.oldest_ticket().0 > barrier.0,
+            // A pass cannot wait for live uploads, which may never pause.
+            None if self.pass.is_some() => ctx.peer.upload.catch_up_events() == 0,
+            None => ctx.peer.upload.is_idle(),
+        }
+    }
+
+    fn is_at_upstream(&self, task: &Task) -> bool {
+        let is_down = self.scopes[task.scope].direction == Direction::Down;
+        is_down == (task.purpose == QueryPurpose::Requests)
+    }
+
+    fn start(&mut self, task: Task, ctx: &mut Context<'_>) {
+        let filter = task.filter.clone();
+        let running = if self.is_at_upstream(&task) {
+            Running::Upstream(Box::new(Query::start(filter, ctx.peer)))
+        } else {
+            ctx.last_comparison.0 += 1;
+            let id = *ctx.last_comparison;
+            ctx.peer.push_effect(Effect::QueryLocal { id, filter, purpose: task.purpose });
+            Running::Local(id)
+        };
+        self.running = Some((task, running));
+    }
+
+    /// Whether the upstream's pages belong to a query.
+    pub(in crate::machine) fn is_paging(&self) -> bool {
+        matches!(self.running, Some((_, Running::Upstream(_))))
+    }
+
+    pub(in crate::machine) fn handle_page(&mut self, event: PageEvent, ctx: &mut Context<'_>) {
+        if let Some((_, Running::Upstream(query))) = &mut self.running {
+            query.handle(event, ctx.peer);
+        }
+    }
+
+    pub(in crate::machine) fn on_local_matches(
+        &mut self,
+        id: ComparisonId,
+        result: QueryResult,
+        ctx: &mut Context<'_>,
+    ) {
+        let is_awaited =
+            |(_, it): &mut (Task, Running)| matches!(it, Running::Local(own) if *own == id);
+        if let Some((task, _)) = self.running.take_if(is_awaited) {
+            self.on_result(task, result, ctx);
+        }
+    }
+
+    fn on_result(&mut self, task: Task, result: QueryResult, ctx: &mut Context<'_>) {
+        let scope = &self.scopes[task.scope];
+        let read = |filter| Task { scope: task.scope, purpose: QueryPurpose::Requests, filter };
+        match (task.purpose, result) {
+            (QueryPurpose::Copy, Ok(events)) if scope.is_searchable() => {
+                // An `--into` relay may serve these events only because of the mirror's key.
+                let is_public = ctx.into.as_ref().is_none_or(|into| !into.peer.is_logged_in());
+                let may_name = |address: &Address| is_public && !address.kind.is_confidential();
+                self.tasks.extend(scope.requests_for(&events, may_name).into_iter().map(read));
+            }
+            (QueryPurpose::Copy, result) if !scope.is_searchable() => {
+                if !result.is_ok_and(|events| events.is_empty()) {
+                    self.tasks.retain(|other| other.scope != task.scope);
+                    self.tasks.push(read(scope.requests.clone()));
+                }
+            }
+            (QueryPurpose::Targets, Ok(targets)) => self.copy_effective(&targets, ctx),
+            (_, Ok(requests)) => {
+                if let Some(pass) = &mut self.pass {
+                    pass.found.extend(requests.into_iter().map(|request| (task.scope, request)));
+                }
+            }
+            (_, Err(error)) => self.on_error(task, error, ctx),
+        }
+    }
+
+    /// Copies the requests of the batch that remove one of `targets`.
+    fn copy_effective(&mut self, targets: &[Event], ctx: &mut Context<'_>) {
+        let is_effective = |(_, request): &mut (usize, Event)| {
+            targets.iter().any(|target| removes(request.view(), target.view()))
+        };
+        for (scope, request) in self.batch.extract_if(.., is_effective) {
+            if self.scopes[scope].direction == Direction::Up {
+                ctx.transfers.send(&[request.id()], ctx.peer);
+            } else {
+                ctx.transfers.receive_removal(request);
+            }
+        }
+    }
+
+    fn on_error(&mut self, task: Task, error: ReconcileError, ctx: &mut Context<'_>) {
+        let span = Span::of(&task.filter).unwrap_or(Span::ALL);
+        let observation = match (error, span.split(ctx.peer.wall())) {
+            (ReconcileError::TooLarge(_), Some((older, newer))) => {
+                let half = |span: Span| Task { filter: span.bound(&task.filter), ..task };
+                return self.tasks.extend([older, newer].map(half));
+            }
+            (ReconcileError::Unsupported(text), _) => {
+                // Asking for the other targets would only be rejected too.
+                self.tasks.retain(|it| (it.scope, it.purpose) != (task.scope, task.purpose));
+                return ctx.evidence.add(Observation::DeletionsRefused(text));
+            }
+            (error, _) if self.is_at_upstream(&task) => {
+                Observation::Refused { span, text: error.into_text() }
+            }
+            (error, _) => Observation::LocalFailed(error.into_text()),
+        };
+        if let Some(pass) = &mut self.pass {
+            pass.has_failed = true;
+            ctx.evidence.add(observation);
+        }
+    }
+
+    /// Ends the pass once its transfers are done. Returns false until then.
+    fn end_pass(&mut self, ctx: &mut Context<'_>) -> bool {
+        let Some(pass) = self.pass.take_if(|_| ctx.is_idle()) else { return self.pass.is_none() };
+        if ctx.transfers.local_failures > pass.local_failures_before {
+            ctx.evidence.add(ctx.transfers.local_failure("it does not store or give deletions"));
+        } else if !pass.has_failed && !ctx.transfers.has_pending_retries() {
+            self.times.extend(pass.times);
+        }
+        true
+    }
+
+    pub(super) fn is_needed(&self) -> bool {
+        !self.scopes.is_empty()
+    }
+}

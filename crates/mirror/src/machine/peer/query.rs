@@ -1,0 +1,91 @@
+//! Collects the events that match a filter in memory, without mirroring them.
+
+use std::collections::HashMap;
+
+use zeolite_client::{Refusal, Refused, is_rare};
+use zeolite_proto::{Event, EventId, Filter};
+
+use super::{PageEvent, PagerOptions, Peer};
+use crate::machine::interface::{QUERY_BYTES_MAX, QueryResult, ReconcileError};
+use crate::machine::plan::removals::is_for_requests;
+use crate::machine::plan::window::{Role, Window};
+
+/// A query in flight. It needs the peer's pagination for itself.
+#[derive(Debug)]
+pub(in crate::machine) struct Query {
+    filter: Filter,
+    events: HashMap<EventId, Event>,
+    bytes: usize,
+    error: Option<ReconcileError>,
+}
+
+impl Query {
+    /// A filter with a `limit` yields about that many events for each of its chunks.
+    pub(in crate::machine) fn start(filter: Filter, peer: &mut Peer) -> Self {
+        let query = Self { filter, events: HashMap::new(), bytes: 0, error: None };
+        query.request(peer);
+        query
+    }
+
+    fn request(&self, peer: &mut Peer) {
+        peer.stop_paging();
+        let budget = self.filter.limit.map_or(usize::MAX, |limit| limit as usize);
+        for chunk in peer.known().lists().split(&self.filter) {
+            if let Some(window) = Window::new(&chunk, Role::Main).filter(|_| !is_rare(&chunk)) {
+                peer.paging.rescan(window, budget);
+            }
+        }
+    }
+
+    pub(in crate::machine) fn handle(&mut self, event: PageEvent, peer: &mut Peer) {
+        match event {
+            PageEvent::Received(event, _) => {
+                let bytes = event.record_bytes();
+                if self.events.insert(event.id(), event).is_none() {
+                    self.bytes += bytes;
+                }
+                if self.bytes > QUERY_BYTES_MAX {
+                    self.fail(ReconcileError::too_many_matches(), peer);
+                }
+            }
+            PageEvent::Crowded(second) if self.filter.limit.is_none() => {
+                peer.paging.read(second, PagerOptions::default());
+            }
+            PageEvent::Unread(window, _) => {
+                let text = format!("its pages do not show all {}", window.span);
+                self.fail(ReconcileError::Unsupported(text), peer);
+            }
+            PageEvent::Refused(window, refused) => self.on_refused(&window, refused, peer),
+            _ => {}
+        }
+    }
+
+    fn on_refused(&mut self, window: &Window, refused: Refused, peer: &mut Peer) {
+        let chunk = &window.chunk.filter;
+        let needs_kinds = chunk.kinds.is_none() && refused.may_be_about_kinds();
+        if (refused.kind == Refusal::LongList || needs_kinds)
+            && peer.known_mut().narrow(std::slice::from_ref(&self.filter), chunk, &refused)
+        {
+            return self.request(peer);
+        }
+        let is_of_other_kinds =
+            peer.known().lists().kind_rules.is_apart(chunk) && !is_for_requests(chunk);
+        match refused.kind {
+            // These results are often empty, and a welcome `NOTICE` then looks like a rejection.
+            Refusal::Unclear => {}
+            kind if kind.may_pass() => self.fail(ReconcileError::Busy(refused.text), peer),
+            _ if is_of_other_kinds => {}
+            _ => self.fail(ReconcileError::Unsupported(refused.text), peer),
+        }
+    }
+
+    fn fail(&mut self, error: ReconcileError, peer: &mut Peer) {
+        self.error = Some(error);
+        peer.stop_paging();
+    }
+
+    /// The result, once the peer's pagination is idle.
+    pub(in crate::machine) fn finish(self) -> QueryResult {
+        self.error.map_or_else(|| Ok(self.events.into_values().collect()), Err)
+    }
+}
