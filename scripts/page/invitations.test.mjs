@@ -3,22 +3,12 @@
 import assert from 'node:assert/strict'
 import { after, test } from 'node:test'
 import jsQR from 'jsqr'
-import { PHONE, browser, checkPhone, newUser, privateRelay, scan, startRelay, visit } from './support.mjs'
+import { PHONE, browser, checkPhone, extensionOf, newUser, privateRelay, scan, startRelay, visit } from './support.mjs'
 
 const admin = newUser()
 const CLIPBOARD = { permissions: ['clipboard-read', 'clipboard-write'] }
 
 after(() => browser.close())
-
-/** An extension that remembers what it was asked to sign. */
-function extensionOf(user) {
-  const drafts = []
-  const sign = draft => {
-    drafts.push(structuredClone(draft))
-    return user.sign(draft)
-  }
-  return { sign, drafts }
-}
 
 const linkOf = (relay, code) => `${relay.http}/?r=${encodeURIComponent(relay.url)}&c=${encodeURIComponent(code)}`
 const isMember = async (relay, user) => (await relay.admin('listmembers', user.pubkey)).includes(user.pubkey)
@@ -116,7 +106,8 @@ test('a deleted invitation keeps its members, and a revoked one takes them along
 
     await click('Delete')
     await click('Confirm')
-    await see('The link no longer works.', '#view li:has-text("Deleted")')
+    await see('The link no longer works.', '#admin-status')
+    await see('Deleted', '#view li')
     assert.equal(await page.getByRole('img', { name: 'QR code' }).count(), 0)
     await checkPhone(page, 'invitations')
     await visit(relay, { url: made.link }, tab => tab.see('This invitation is not valid'))
@@ -128,14 +119,16 @@ test('a deleted invitation keeps its members, and a revoked one takes them along
     assert.ok(await isMember(relay, guests[0]))
     await click('Revoke')
     await click('Confirm')
-    await see('Removed 2 members', '#view li:has-text("Revoked")')
+    await see('Removed 2 members', '#admin-status')
+    await see('Revoked', '#view li')
     for (const guest of guests) assert.ok(!(await isMember(relay, guest)))
   })
 })
 
-test('a removed member can join again, and a banned one cannot', async t => {
+test('a removed member can join again with a new link, and a banned one cannot', async t => {
   const relay = await startRelay(t, privateRelay(admin))
-  const link = linkOf(relay, await relay.admin('createclaim'))
+  const newLink = async () => linkOf(relay, await relay.admin('createclaim'))
+  const link = await newLink()
   const guest = newUser()
   await join(relay, link, guest, 'Welcome!')
   await join(relay, link, guest, 'You are already a member')
@@ -145,11 +138,13 @@ test('a removed member can join again, and a banned one cannot', async t => {
       await click('Members')
       await see('Invited by the operator', rowOf(guest))
       assert.equal(await page.locator(rowOf(admin)).getByText('Remove').count(), 0, 'the configuration lists this key')
-      await page.locator(rowOf(guest)).getByText(action).click()
+      await click(action, rowOf(guest))
+      await see('its link stops working', '#confirm')
       await click('Confirm')
-      await see(`${action}: done.`)
+      await see('no longer a member', '#admin-status')
+      assert.equal(await page.locator(rowOf(guest)).count(), 0)
       assert.ok(!(await isMember(relay, guest)))
-      await join(relay, link, guest, result)
+      await join(relay, await newLink(), guest, result)
     }
   })
 })
@@ -281,8 +276,8 @@ test('a refusing or wrong extension is explained, and an unreachable relay is tr
     network = 'silent'
     await click('Join')
     await ignored
-    await page.clock.fastForward(21_000)
-    await see('The relay cannot be reached')
+    await page.clock.fastForward(9000)
+    await see('The relay is not responding', '#join')
     network = 'up'
     await click('Join')
     await see('Welcome!')
@@ -360,7 +355,9 @@ test('the page bans neither the relay nor its user, and shows why a member stays
     }
     await page.getByRole('combobox').selectOption('Allowed authors')
     await click('Remove')
-    await see('stays a member, since it is listed in policy.authors', '#admin-status')
+    await click('Confirm')
+    await see('stays a member, since it is listed in policy.authors; remove it there and reload, or use “Ban author”', '#admin-status')
+    await see('This list is empty')
     await page.getByRole('combobox').selectOption('Disallowed kinds')
     await page.getByLabel('Kind', { exact: true }).fill('24133')
     await click('Add')

@@ -13,6 +13,8 @@ const BUNKER_SECRET = 'only-once'
 export class MockSigner {
   #key = generateSecretKey()
   #user
+  #relayUrl
+  /** @type {WebSocket | undefined} */
   #socket
   #arrivals = new EventEmitter()
   /** @type {Set<string>} */
@@ -31,10 +33,8 @@ export class MockSigner {
    */
   static async start(t, user, relayUrl) {
     const signer = new MockSigner(user, relayUrl)
-    t.after(() => signer.#socket.terminate())
-    await once(signer.#socket, 'open')
-    signer.#socket.send(JSON.stringify(['REQ', 'requests', { kinds: [24133], '#p': [signer.pubkey] }]))
-    await once(signer.#arrivals, 'EOSE')
+    t.after(() => signer.#socket?.terminate())
+    await signer.reconnect()
     return signer
   }
 
@@ -44,11 +44,20 @@ export class MockSigner {
    */
   constructor(user, relayUrl) {
     this.#user = user
+    this.#relayUrl = relayUrl
     this.pubkey = getPublicKey(this.#key)
     this.address = `bunker://${this.pubkey}?${new URLSearchParams({ relay: relayUrl, secret: BUNKER_SECRET })}`
+  }
+
+  /** Drops its socket, if it has one, and listens on a new one. */
+  async reconnect() {
+    this.#socket?.terminate()
     // Tests kill relays.
-    this.#socket = new WebSocket(relayUrl).on('error', () => {})
+    this.#socket = new WebSocket(this.#relayUrl).on('error', () => {})
     this.#socket.on('message', data => this.#receive(JSON.parse(String(data))))
+    await once(this.#socket, 'open')
+    this.#socket.send(JSON.stringify(['REQ', 'requests', { kinds: [24133], '#p': [this.pubkey] }]))
+    await once(this.#arrivals, 'EOSE')
   }
 
   /** The kinds of all events that it was asked to sign. */
@@ -89,7 +98,7 @@ export class MockSigner {
   async reply({ id, client }, answer) {
     const content = encrypt(JSON.stringify({ id, ...answer }), getConversationKey(this.#key, client))
     const event = finalizeEvent({ kind: 24133, tags: [['p', client]], content, created_at: Math.floor(Date.now() / 1000) }, this.#key)
-    this.#socket.send(JSON.stringify(['EVENT', event]))
+    this.#socket?.send(JSON.stringify(['EVENT', event]))
     const [isAccepted, reason] = await once(this.#arrivals, event.id)
     if (!isAccepted) throw new Error(`the relay refused the signer's answer: ${reason}`)
   }

@@ -4,7 +4,7 @@ import assert from 'node:assert/strict'
 import { once } from 'node:events'
 import { after, test } from 'node:test'
 import { WebSocketServer } from 'ws'
-import { browser, checkAccessible, newUser, startRelay, visit } from './support.mjs'
+import { browser, checkAccessible, newUser, pressWithKeyboard, startRelay, visit } from './support.mjs'
 
 const [admin, alice, spammer] = [newUser(), newUser(), newUser()]
 const ADMIN = `admin.pubkeys = ["${admin.npub}"]\n`
@@ -89,15 +89,7 @@ test('with the keyboard alone, the address is copied and a reported author is ba
   const relay = await startRelay(t, ADMIN)
   await relay.publish(spam, reportOf(spam))
   await visit(relay, { signer: admin, permissions: ['clipboard-read', 'clipboard-write'] }, async ({ page, see }) => {
-    const focused = () => page.evaluate('document.activeElement.textContent')
-    const press = async (text, key = 'Tab') => {
-      await see(new RegExp(`^${text}$`))
-      for (let stops = 0; (await focused()) !== text; stops++) {
-        assert.ok(stops < 50, `${text} is not reached`)
-        await page.keyboard.press(key)
-      }
-      await page.keyboard.press('Enter')
-    }
+    const press = (text, key) => pressWithKeyboard(page, text, key)
     await press('Copy')
     await see('Copied')
     assert.equal(await page.evaluate('navigator.clipboard.readText()'), relay.url)
@@ -110,8 +102,8 @@ test('with the keyboard alone, the address is copied and a reported author is ba
     await relay.publish(spammer.event(1, 'not banned yet'))
     await press('Ban author')
     await press('Confirm', 'Shift+Tab')
-    await see('Ban author: done.')
-    assert.equal(await focused(), 'Ban author: done.')
+    await see('The key is banned', '#admin-status')
+    assert.equal(await page.evaluate('document.activeElement.textContent'), 'No events are awaiting a decision.')
     await assert.rejects(relay.publish(spam), /blocked:/)
   })
 })
@@ -145,8 +137,6 @@ test('an administrator decides on reports, sees usage, and edits lists and names
   await visit(relay, { signer: admin }, async ({ page, click, see }) => {
     await click('Log in')
     await click('Keep event')
-    await see('Keep event: done.')
-    await click('Reports')
     await see('No events are awaiting')
     await click('Usage')
     await see('3 events', '#view li:has-text("Alice")')
@@ -156,16 +146,16 @@ test('an administrator decides on reports, sees usage, and edits lists and names
       ['Banned events', 'Event id', spam.id, 'Unban', spam],
       ['Banned authors', 'Public key', spammer.npub, 'Unban', spammer.event(1, 'more')],
       ['Blocked addresses', 'Address or range', '192.0.2.0/24', 'Unblock'],
-      ['Disallowed kinds', 'Kind', '0', 'Allow', profile],
+      ['Disallowed kinds', 'Kind', '0', 'Remove', profile],
     ]) {
       await page.getByRole('combobox').selectOption(list)
       await page.getByLabel(label, { exact: true }).fill(entry)
       await click('Add')
-      if (label !== 'Kind') await click('Confirm')
+      await click('Confirm')
       await see(entry.slice(0, 12), '#view li')
       if (refused) await assert.rejects(relay.publish(refused), /blocked:/)
       await click(undo)
-      await see(`${undo}: done.`)
+      await see('This list is empty')
       if (refused) await relay.publish(refused)
     }
     await checkAccessible(page)
@@ -173,9 +163,8 @@ test('an administrator decides on reports, sees usage, and edits lists and names
     await page.getByLabel('Name', { exact: true }).fill('Gärtner')
     await click('Save')
     await see('Saved.')
-    await checkAccessible(page)
-    await click('Log out')
     await see('Gärtner', 'h1')
+    await checkAccessible(page)
   })
 })
 
@@ -223,7 +212,7 @@ test('an administrator sees and filters the outcome of each upstream; a visitor 
     // The view shows the outcomes at the time of its request.
     for (let tries = 0; !(await entries.filter({ hasText: '<img class=evil' }).count()); tries++) {
       assert.ok(tries < 200, 'the refusal is not shown')
-      await click('Upstreams')
+      await click(tries ? 'Refresh' : 'Upstreams', '#administration')
       await page.locator('#admin-status:empty').waitFor({ state: 'attached' })
       await page.waitForTimeout(100)
     }

@@ -35,4 +35,11 @@ cp scripts/page/*.mjs target/page
 
 export CHROMIUM RELAY="${CARGO_TARGET_DIR:-target}/debug/zeolite-relay"
 [ -z "$script" ] || exec node "target/page/${script##*/}" "${@:2}"
+
+PATH=$PATH:/usr/sbin
+for program in nginx openssl; do
+  command -v "$program" >/dev/null || install_in_ci "$program" && continue
+  skip scripts/page/proxy.test.mjs "$program is not installed: apt install $program"
+  rm -f target/page/proxy.test.mjs
+done
 exec node --test --test-concurrency=1 --test-reporter=spec target/page/*.test.mjs

@@ -257,7 +257,7 @@ test("a signer's website is offered as a link, and the page waits for the answer
   })
 })
 
-test('a silent signer times out, can be cancelled, and can be disconnected', async t => {
+test('a silent signer times out, can be cancelled, and can be logged out', async t => {
   const relay = await startRelay(t, ADMIN)
   const signer = await MockSigner.start(t, admin, relay.url)
   signer.holds = 'sign_event'
@@ -270,10 +270,8 @@ test('a silent signer times out, can be cancelled, and can be disconnected', asy
     await tab.click('Log in')
     await tab.click('Cancel')
     await tab.see('You cancelled')
-    await relay.admin('changerelayname', 'Reloaded')
     signer.holds = 'logout'
-    await tab.click('Disconnect')
-    await tab.see('Reloaded', 'h1')
+    await Promise.all([tab.page.waitForEvent('load'), tab.click('Log out')])
     assert.equal(await tab.page.evaluate('sessionStorage.length'), 0)
   })
 })
@@ -316,6 +314,18 @@ test('an answer that was sent while the socket was cut arrives if the relay keep
     await signer.accept(link)
     await network.comeBack(tab.page)
     await tab.see('There are no invitations yet.')
+  })
+})
+
+test('a library that never arrives is given up', async t => {
+  const relay = await startRelay(t, privateRelay(admin))
+  const url = `${relay.http}/#invite=${await relay.admin('createclaim')}`
+  await visit(relay, { ...PHONE, url, prepare: page => page.clock.install() }, async ({ page, click, see }) => {
+    await see('Invited by')
+    relay.freeze()
+    await click('Join')
+    await page.clock.fastForward(16_000)
+    await see('could not be loaded', '#join')
   })
 })
 

@@ -16,7 +16,9 @@ import { chromium } from 'playwright-core'
 import { PNG } from 'pngjs'
 import WebSocket from 'ws'
 
-export const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args: ['--disable-gpu'] })
+// A host name that ends in .test leads to this machine, but browsers do not trust it as they trust localhost.
+const args = ['--disable-gpu', '--no-proxy-server', '--host-resolver-rules=MAP *.test 127.0.0.1']
+export const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args })
 
 /** The options of `visit` for a small phone. */
 export const PHONE = { viewport: { width: 360, height: 740 }, deviceScaleFactor: 2, hasTouch: true, isMobile: true }
@@ -30,11 +32,11 @@ export function newUser() {
 }
 
 /** Starts a relay with an empty store, for the time of the test `t`. */
-export async function startRelay(t, config = '') {
+export async function startRelay(t, config = '', port = 0) {
   const dir = mkdtempSync(join(tmpdir(), 'zeolite-page-'))
   const file = join(dir, 'relay.toml')
   writeFileSync(file, config)
-  const child = spawn(process.env.RELAY, ['--listen', '127.0.0.1:0', '--db', join(dir, 'db'), '--config', file])
+  const child = spawn(process.env.RELAY, ['--listen', `127.0.0.1:${port}`, '--db', join(dir, 'db'), '--config', file])
   const ended = once(child, 'close')
   const stop = () => {
     child.kill('SIGKILL')
@@ -55,7 +57,10 @@ export async function startRelay(t, config = '') {
   return {
     url,
     http: url.replace('ws', 'http'),
+    port: Number(new URL(url).port),
     stop,
+    freeze: () => child.kill('SIGSTOP'),
+    thaw: () => child.kill('SIGCONT'),
     log: () => log,
     /** Runs `zeolite-relay admin`, and returns what it prints. */
     async admin(...words) {
@@ -63,6 +68,11 @@ export async function startRelay(t, config = '') {
       return stdout.trim()
     },
     run: command => promisify(execFile)(process.env.RELAY, [command, '--db', join(dir, 'db')]),
+    /** Stores events without the limits and round trips of a client. */
+    async import(events) {
+      writeFileSync(join(dir, 'events.jsonl'), events.map(event => `${JSON.stringify(event)}\n`).join(''))
+      await promisify(execFile)(process.env.RELAY, ['import', '--db', join(dir, 'db'), join(dir, 'events.jsonl')])
+    },
     reload(config) {
       writeFileSync(file, config)
       return promisify(execFile)(process.env.RELAY, ['reload', '--db', join(dir, 'db')])
@@ -98,8 +108,9 @@ export async function visit(relay, { signer, url = relay.http, prepare, ...optio
     await steps({
       page,
       faults,
-      click: name => page.getByRole('button', { name, exact: true }).first().click(),
+      click: (name, within = 'body') => page.locator(within).getByRole('button', { name, exact: true }).first().click(),
       see: (text, within = 'body') => page.locator(within).getByText(text).first().waitFor(),
+      gone: (text, within = 'body') => page.locator(within).getByText(text).first().waitFor({ state: 'detached' }),
     })
   } finally {
     await page.close()
@@ -129,6 +140,50 @@ export async function checkPhone(page, name) {
       .filter(control => Math.min(control.offsetWidth, control.offsetHeight) < 44 || (control.matches('button') && control.scrollWidth > control.clientWidth))
       .map(control => control.outerHTML))
   assert.deepEqual(small, [], 'too small for a finger or for its text')
+}
+
+/** Like `checkPhone`, for a tab that is not a phone's: checks both a desktop's and a phone's width. */
+export async function checkScreens(page, name, subject) {
+  for (const [screen, viewport] of [['phone', PHONE.viewport], ['desktop', { width: 1280, height: 720 }]]) {
+    await page.setViewportSize(viewport)
+    await page.locator(subject).evaluate(node => node.scrollIntoView())
+    // Only the colours differ between the schemes, so each is checked at one size.
+    await page.emulateMedia({ colorScheme: screen === 'phone' ? 'dark' : 'light' })
+    await checkAccessible(page)
+    for (const colorScheme of process.env.SCREENSHOTS ? ['dark', 'light'] : []) {
+      await page.emulateMedia({ colorScheme })
+      await page.screenshot({ path: `${process.env.SCREENSHOTS}/${name}-${screen}-${colorScheme}.png`, caret: 'initial' })
+    }
+  }
+}
+
+/** An extension that remembers what it was asked to sign. After `hold`, it waits until that call's result is called. */
+export function extensionOf(user) {
+  const drafts = []
+  let approval
+  return {
+    drafts,
+    async sign(draft) {
+      drafts.push(structuredClone(draft))
+      await approval
+      return user.sign(draft)
+    },
+    hold() {
+      let approve
+      approval = new Promise(resolve => (approve = resolve))
+      return approve
+    },
+  }
+}
+
+/** Tabs to the control with this text, and presses Enter. */
+export async function pressWithKeyboard(page, text, key = 'Tab') {
+  await page.getByText(text, { exact: true }).filter({ visible: true }).first().waitFor()
+  for (let stops = 0; (await page.evaluate('document.activeElement.textContent')) !== text; stops++) {
+    assert.ok(stops < 100, `${text} is not reached`)
+    await page.keyboard.press(key)
+  }
+  await page.keyboard.press('Enter')
 }
 
 /** Reads a QR code from the pixels of the screen, with a decoder that shares no code with the page's encoder. */

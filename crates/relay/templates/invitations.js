@@ -1,10 +1,10 @@
 // The administrators' view of invitations (NIP-43).
-//
-// Each request costs a signature. So the view asks for the list once, and applies its own changes to it.
 
 /// <reference path="./page.d.ts" />
-/* global RELAY_URL, askConfirmation, attempt, button, copyField, element, folded, fromTemplate, invitationForApps */
-/* global loadLibrary, manage, nowInSeconds, person, plural, qrCode, rows, shortCode, shortTime */
+/* global actionButton, button, copyField, dryRun, element, entryList, folded, fromTemplate, invitationForApps, loadLibrary */
+/* global perform, person, plural, qrCode, shortCode, shortTime */
+
+/** @import { Action, View } from './actions.js' */
 
 /**
  * An entry of `listinvitations`.
@@ -22,35 +22,46 @@
 /** @type {Record<string, string>} */
 const INVITATION_STATES = { open: 'Open', expired: 'Expired', used: 'Used up', deleted: 'Deleted', revoked: 'Revoked', orphaned: 'Maker may not invite' }
 
-/** @returns {Promise<HTMLElement[]>} */
-export async function invitationsView() {
+/** `listinvitations` returns no more. */
+const INVITATIONS_LISTED_MAX = 1000
+
+/** @returns {View} */
+export function invitationsView() {
   /** @type {Invitation[]} */
-  const invitations = await manage('listinvitations')
-  const list = element('div')
+  let invitations = []
+  /** The code whose link is shown. @type {string | undefined} */
+  let sharedCode
   const shared = element('div')
-  const actions = {
-    /** @param {Invitation} invitation */
-    async share(invitation) {
-      const card = await invitationCard(invitation)
-      shared.replaceChildren(card)
-      card.focus({ preventScroll: true })
-      card.scrollIntoView({ block: 'nearest' })
-    },
-    /** The card must not offer a link that has ended. */
-    onEnded: () => shared.replaceChildren(),
+  const title = element('h3')
+  // The card must not offer a link that has ended.
+  const drawCard = async () => {
+    const invitation = invitations.find(({ claim, state }) => claim === sharedCode && state === 'open')
+    const card = invitation && (await invitationCard(invitation))
+    shared.replaceChildren(card ?? '')
+    return card
   }
-  const showList = () => list.replaceChildren(rows(invitations, 'There are no invitations yet.', entry => invitationRow(entry, actions)))
-  const form = invitationForm(async invitation => {
-    invitations.unshift(invitation)
-    showList()
-    await actions.share(invitation)
-  })
-  showList()
-  return [form, shared, element('h3', 'All invitations'), list]
+  /** @param {string} code */
+  const share = async code => {
+    sharedCode = code
+    const card = await drawCard()
+    card?.focus({ preventScroll: true })
+    card?.scrollIntoView({ block: 'nearest' })
+  }
+  const list = entryList((/** @type {Invitation} */ invitation) => invitationRow(invitation, share))
+  return {
+    lists: [{ method: 'listinvitations' }],
+    content: [invitationForm(share), shared, title, list.node],
+    async draw({ result }) {
+      invitations = result
+      title.textContent = invitations.length < INVITATIONS_LISTED_MAX ? 'All invitations' : `The newest ${plural(invitations.length, 'invitation')}`
+      list.show(invitations, 'There are no invitations yet.')
+      await drawCard()
+    },
+  }
 }
 
 /**
- * @param {(invitation: Invitation) => Promise<void>} onMade
+ * @param {(code: string) => Promise<void>} onMade
  * @returns {HTMLElement}
  */
 function invitationForm(onMade) {
@@ -59,29 +70,12 @@ function invitationForm(onMade) {
   form.onsubmit = async event => {
     event.preventDefault()
     // An empty choice is no limit.
-    const lifetimeS = Number(form.lifetime.value) || undefined
-    const usesMax = Number(form.uses.value) || undefined
+    const params = ['', form.lifetime.value || 'any', form.uses.value]
     submit.disabled = true
-    await attempt(async () => {
-      const claim = await manage('createclaim', '', String(lifetimeS ?? 'any'), String(usesMax ?? ''))
-      const link = invitationLink(form.dataset.relayUrl || RELAY_URL, claim)
-      const now = nowInSeconds()
-      await onMade({ claim, link, state: 'open', created_at: now, expires_at: lifetimeS && now + lifetimeS, uses: 0, uses_max: usesMax })
-    })
+    await perform(() => ({ method: 'createclaim', params, report: ({ result }) => onMade(result) }))
     submit.disabled = false
   }
   return form
-}
-
-/**
- * As `src/admin/invite_links.rs` makes it.
- * @param {string} relayUrl
- * @param {string} code
- * @returns {string}
- */
-function invitationLink(relayUrl, code) {
-  const url = relayUrl.replace(/\/+$/, '')
-  return `${url.replace('ws', 'http')}/?r=${encodeURIComponent(url.replace(/^wss:\/\//, ''))}&c=${encodeURIComponent(code)}`
 }
 
 /**
@@ -115,62 +109,50 @@ async function invitationCard(invitation) {
 
 /**
  * @param {Invitation} invitation
- * @param {{ share: (invitation: Invitation) => Promise<void>, onEnded: () => void }} actions
+ * @param {(code: string) => unknown} share
  * @returns {HTMLElement}
  */
-function invitationRow(invitation, actions) {
+function invitationRow(invitation, share) {
   const { claim, state, created_at, expires_at, uses, uses_max, by } = invitation
-  /** @param {(invitation: Invitation) => Promise<string | undefined>} end Returns what it did, unless it was cancelled. */
-  const ending = end => () => attempt(async () => {
-    const result = await end(invitation)
-    if (!result) return
-    const changed = invitationRow(invitation, actions)
-    const note = Object.assign(element('p.muted', result), { tabIndex: -1 })
-    changed.append(note)
-    row.replaceWith(changed)
-    actions.onEnded()
-    note.focus()
-  })
   const badge = element('span.badge', INVITATION_STATES[state] ?? state)
   badge.dataset.state = state
   const use = uses_max ? `${uses} of ${uses_max} used` : `${plural(uses, 'use')}, no limit`
   const end = expires_at ? `${state === 'expired' ? 'ended' : 'ends'} ${shortTime(expires_at)}` : 'never ends'
   // An orphaned code works again when its maker may invite again.
   const canWork = state === 'open' || state === 'orphaned'
-  const row = element('li.entry',
+  return element('li.entry',
     element('div',
       element('div.subject', shortCode(claim), badge),
       element('div', element('small', use, (canWork || state === 'expired') && ` · ${end}`)),
       element('div', element('small', `Made ${shortTime(created_at)}`, by && [' by ', person(by)])),
     ),
-    state === 'open' && button('Show link', () => attempt(() => actions.share(invitation))),
-    canWork && button('Delete', ending(deleteInvitation)),
-    state !== 'revoked' && (canWork || uses > 0) && button('Revoke', ending(revokeInvitation), 'danger'),
+    state === 'open' && button('Show link', () => share(claim)),
+    canWork && actionButton('Delete', () => invitationDeletion(claim)),
+    state !== 'revoked' && (canWork || uses > 0) && actionButton('Revoke', () => invitationRevocation(claim), 'danger'),
   )
-  return row
 }
 
 /**
- * @param {Invitation} invitation
- * @returns {Promise<string | undefined>}
+ * @param {string} code
+ * @returns {Action}
  */
-async function deleteInvitation(invitation) {
+function invitationDeletion(code) {
   const text = 'Its link stops working. Those who have joined with it stay members.'
-  if ((await askConfirmation(['Delete this invitation?', text], shortCode(invitation.claim))) === null) return undefined
-  await manage('deleteclaim', invitation.claim)
-  invitation.state = 'deleted'
-  return 'The link no longer works.'
+  const question = { title: 'Delete this invitation?', text, subject: shortCode(code) }
+  return { method: 'deleteclaim', params: [code], question, report: () => 'The link no longer works.' }
 }
 
 /**
- * @param {Invitation} invitation
- * @returns {Promise<string | undefined>}
+ * @param {string} code
+ * @returns {Promise<Action>}
  */
-async function revokeInvitation(invitation) {
-  const { members } = await manage('dryrun', 'revokeclaim', invitation.claim)
+async function invitationRevocation(code) {
+  const { members } = await dryRun('revokeclaim', code)
   const text = `Its link stops working, and the relay removes ${plural(members, 'member')}: those who joined with it, and all whom they invited.`
-  if ((await askConfirmation(['Revoke this invitation?', text], shortCode(invitation.claim))) === null) return undefined
-  const removed = await manage('revokeclaim', invitation.claim)
-  invitation.state = 'revoked'
-  return `Removed ${plural(removed.members, 'member')} and ${plural(removed.claims, 'invitation')}.`
+  return {
+    method: 'revokeclaim',
+    params: [code],
+    question: { title: 'Revoke this invitation?', text, subject: shortCode(code) },
+    report: ({ result }) => `Removed ${plural(result.members, 'member')} and ${plural(result.claims, 'invitation')}.`,
+  }
 }

@@ -3,13 +3,13 @@
 // The code is a secret. The page sends it only to this relay, and takes it out of the address bar after the join.
 
 /// <reference path="./page.d.ts" />
-/* global $, HTTP_URL, copyField, currentRemoteSigner, element, names, nowInSeconds, person, publish, showStatus, sign */
+/* global $, HTTP_URL, announceChange, askRelay, copyField, currentRemoteSigner, element, names, nowInSeconds, person */
+/* global publish, showStatus, sign */
 
 const INVITE_PREFIX = '#invite='
 const CODE_CHARS_MAX = 128
 /** A retry needs no new signature while the request is younger. The relay allows five minutes. */
 const JOIN_REUSE_S_MAX = 120
-const PREVIEW_MS_MAX = 10_000
 
 /** By the state that the relay names. @type {Record<string, string>} */
 const INVITATION_ENDS = {
@@ -71,8 +71,7 @@ function showJoinStep(step) {
  * @returns {Promise<{ state: string, inviter?: string, name?: string }>} If the relay does not say, the request to join will.
  */
 function previewInvitation(code) {
-  const options = { headers: { 'Invite-Code': encodeURIComponent(code) }, signal: AbortSignal.timeout(PREVIEW_MS_MAX) }
-  return fetch(`${HTTP_URL}?invitation`, options).then(response => response.json()).catch(() => ({ state: 'unknown' }))
+  return askRelay('?invitation', { headers: { 'Invite-Code': encodeURIComponent(code) } }).catch(() => ({ state: 'unknown' }))
 }
 
 async function showInvitation() {
@@ -114,6 +113,7 @@ function showWelcome(reason) {
   showJoinStep('done')
   $('join-result').focus()
   forgetInviteCode()
+  announceChange()
 }
 
 /**

@@ -1,7 +1,7 @@
 // What a member can do on the page: log in to read the newest notes, and leave (NIP-43).
 
 /// <reference path="./page.d.ts" />
-/* global $, authenticate, disconnect, followNotes, publish, showStatus, sign, storedEvents */
+/* global $, announceChange, authenticate, deniesAccess, disconnect, followNotes, publish, showStatus, sign, storedEvents */
 
 /** Notes, and the chat messages and threads that Flotilla writes. */
 const MEMBERS_NOTES = { kinds: [1, 9, 11], limit: 20 }
@@ -13,7 +13,7 @@ async function logInAsMember() {
   try {
     await storedEvents(probe)
   } catch (error) {
-    if (!/^(auth-required|restricted):/.test(/** @type {Error} */ (error).message)) throw error
+    if (!deniesAccess(/** @type {RelayError} */ (error))) throw error
     await authenticate()
   }
 }
@@ -43,7 +43,7 @@ async function readAsMember() {
   showStatus($('notes-status'), '')
   const refusal = await followNotes(MEMBERS_NOTES)
   $('member-login').hidden = false
-  if (refusal.startsWith('auth-required:')) throw new Error('The connection was interrupted. Log in again.')
+  if (refusal.prefix === 'auth-required') throw new Error('The connection was interrupted. Log in again.')
   // A connection takes only a few logins.
   disconnect()
   throw new Error(NO_MEMBER)
@@ -58,6 +58,7 @@ async function leaveRelay() {
   }
   if (!answer.isAccepted) throw new Error(`You are still a member: ${answer.reason.replace(/^[\w-]+: /, '')}.`)
   showStatus($('leave-status'), answer.reason.startsWith('duplicate:') ? 'This key was not a member.' : 'You have left this relay.')
+  announceChange()
 }
 
 if (document.getElementById('member-login')) {

@@ -8,8 +8,44 @@ const RELAY_URL = SOCKET_URL.replace(/\/$/, '')
 
 const toHex = bytes => Array.from(bytes, byte => byte.toString(16).padStart(2, '0')).join('')
 const isHex32 = text => /^[0-9a-f]{64}$/.test(text)
-const nowInSeconds = () => Math.floor(Date.now() / 1000)
 const findTag = (event, name) => event.tags.find(tag => tag[0] === name)
+const asSentence = text => text.replace(/^\w(?![\w-]*[._]\w)/, letter => letter.toUpperCase()).replace(/[.!?]?$/, end => end || '.')
+
+/** How far the relay's clock is ahead of this device's. Every HTTP response corrects it. */
+let clockOffsetMs = Number(document.body.dataset.now) * 1000 - Date.now()
+
+/** The time on the relay's clock, which is the one that it judges filters and signatures by. */
+const nowInSeconds = () => Math.floor((Date.now() + clockOffsetMs) / 1000)
+
+// Errors and HTTP
+
+/** A relay that says nothing for this long is frozen or out of reach, whatever the browser says of the connection. */
+const ANSWER_MS_MAX = 8000
+const UNREACHABLE = 'The relay cannot be reached. Check your connection, and try again.'
+const NOT_RESPONDING = 'The relay is not responding. Check your connection, and try again.'
+
+const unanswered = text => Object.assign(new Error(text), { isUnanswered: true })
+
+/** Makes a sentence of the reason in an OK or CLOSED. Its machine-readable start becomes `prefix`. */
+function refusalError(reason) {
+  const [, prefix, words] = reason.match(/^(?:([a-z-]+): ?)?(.*)$/s)
+  const text = prefix === 'auth-required' ? 'You must log in to read these events.' : asSentence(words || 'the relay gave no reason')
+  return Object.assign(new Error(text), { prefix })
+}
+
+const deniesAccess = error => ['auth-required', 'restricted'].includes(error.prefix)
+
+/** Requests JSON from the page's own URL, with this query string. */
+async function askRelay(query, options) {
+  const signal = AbortSignal.timeout(ANSWER_MS_MAX)
+  const fail = () => Promise.reject(unanswered(signal.aborted ? NOT_RESPONDING : UNREACHABLE))
+  const response = await fetch(HTTP_URL + query, { ...options, signal }).catch(fail)
+  clockOffsetMs = (Date.parse(response.headers.get('Date')) || Date.now() + clockOffsetMs) - Date.now()
+  if (response.status === 413) throw new Error('That is too large for the relay or its proxy.')
+  // A proxy answers with a page of its own while the relay is down.
+  const answer = await response.json().catch(fail)
+  return Object.assign(answer, { isOk: response.ok })
+}
 
 // Keys and ids (NIP-19)
 
@@ -44,13 +80,14 @@ function refuseSecret(text) {
 
 // Subscriptions (NIP-01). The socket is opened when it is first needed.
 
-const PUBLISH_MS_MAX = 20_000
-
 let socket
 let challenge
 let subscriptionCount = 0
-/** By the id of a subscription or a login: a function for each verb that the relay may answer with. */
+let silenceTimer
+/** By the id of a subscription or an event: a function for each verb that the relay may answer with. */
 const handlers = new Map()
+/** The ids that still await their EOSE or OK. */
+const awaited = new Set()
 
 function connect() {
   socket = new WebSocket(SOCKET_URL)
@@ -58,19 +95,34 @@ function connect() {
     const [verb, id, ...rest] = JSON.parse(data)
     const handler = handlers.get(id)?.[verb]
     if (verb === 'AUTH') challenge = id
+    if (verb !== 'EVENT') awaited.delete(id)
     if (verb === 'CLOSED' || verb === 'OK') handlers.delete(id)
-    handler?.(...rest)
+    watchSilence()
+    handler?.(...(verb === 'CLOSED' ? [refusalError(rest[0])] : rest))
   }
-  socket.onclose = disconnect
+  socket.onclose = () => disconnect(socket.wasOpen ? 'The connection to the relay was lost. Try again.' : UNREACHABLE)
+  socket.onopen = () => (socket.wasOpen = true)
 }
 
-function disconnect() {
+function disconnect(reason = UNREACHABLE) {
+  if (!socket) return
   const open = [...handlers.values()]
   handlers.clear()
-  socket.onclose = socket.onmessage = null
+  awaited.clear()
+  clearTimeout(silenceTimer)
+  socket.onopen = socket.onclose = socket.onmessage = null
   socket.close()
   socket = challenge = undefined
-  open.forEach(handler => handler.CLOSED('The connection to the relay was lost. Try again.'))
+  open.forEach(handler => handler.CLOSED(unanswered(reason)))
+}
+
+/** Gives up on a silent socket that owes an answer. If it only has live subscriptions, an empty query tests it. */
+function watchSilence() {
+  clearTimeout(silenceTimer)
+  silenceTimer = setTimeout(() => {
+    if (awaited.size) disconnect(NOT_RESPONDING)
+    else if (handlers.size) storedEvents({ ids: ['0'.repeat(64)] }).catch(() => {})
+  }, ANSWER_MS_MAX)
 }
 
 function send(...message) {
@@ -80,12 +132,23 @@ function send(...message) {
   else write()
 }
 
-/** `handler` has the functions EVENT, EOSE and CLOSED. Returns a function that ends the subscription. */
+/** Sends a message whose answers name `id`. */
+function sendAndExpect(id, handler, ...message) {
+  // Further requests must not extend the wait for the first.
+  if (!awaited.size) watchSilence()
+  handlers.set(id, handler)
+  awaited.add(id)
+  send(...message)
+}
+
+/** `handler` has the functions EVENT, EOSE and CLOSED, which gets an Error. Returns a function that ends the subscription. */
 function subscribe(filters, handler) {
   const id = `page-${++subscriptionCount}`
-  handlers.set(id, handler)
-  send('REQ', id, ...filters)
-  return () => handlers.delete(id) && send('CLOSE', id)
+  sendAndExpect(id, handler, 'REQ', id, ...filters)
+  return () => {
+    awaited.delete(id)
+    if (handlers.delete(id)) send('CLOSE', id)
+  }
 }
 
 function storedEvents(filter) {
@@ -97,21 +160,16 @@ function storedEvents(filter) {
         close()
         resolve(events)
       },
-      CLOSED: reason => reject(new Error(reason)),
+      CLOSED: reject,
     })
   })
 }
 
-/** Resolves to the relay's OK. A socket that a phone has frozen gives none, and is given up. */
-function publish(event) {
-  const timer = setTimeout(disconnect, PUBLISH_MS_MAX)
+/** Resolves to the relay's OK. */
+function publish(event, verb = 'EVENT') {
   return new Promise((resolve, reject) => {
-    handlers.set(event.id, {
-      OK: (isAccepted, reason) => resolve({ isAccepted, reason }),
-      CLOSED: () => reject(new Error('The relay cannot be reached. Check your connection, and try again.')),
-    })
-    send('EVENT', event)
-  }).finally(() => clearTimeout(timer))
+    sendAndExpect(event.id, { OK: (isAccepted, reason) => resolve({ isAccepted, reason }), CLOSED: reject }, verb, event)
+  })
 }
 
 // Signed requests. They name only the page's own URL.
@@ -122,40 +180,43 @@ async function authenticate() {
   const asked = challenge
   const event = await sign(22242, [['relay', RELAY_URL], ['challenge', challenge]])
   if (challenge !== asked) throw new Error('The connection to the relay was lost while you signed. Try again.')
-  const refusal = await new Promise(resolve => {
-    handlers.set(event.id, { OK: (isAccepted, reason) => resolve(isAccepted ? null : reason), CLOSED: resolve })
-    send('AUTH', event)
-  })
-  if (refusal) throw new Error(refusal)
+  const { isAccepted, reason } = await publish(event, 'AUTH')
+  if (!isAccepted) throw new Error(`The relay did not log you in. ${asSentence(reason.replace(/^[a-z-]+: /, ''))}`)
+  showLoginOf(event.pubkey)
+}
+
+async function readWithLogin(filter) {
+  try {
+    return await storedEvents(filter)
+  } catch (error) {
+    if (error.prefix !== 'auth-required') throw error
+    await authenticate()
+    return storedEvents(filter)
+  }
 }
 
 /** The user's key, once the relay has taken a request of it as an administrator's. @type {string | undefined} */
 let administratorKey
 
-/** Calls a method for administrators (NIP-86, NIP-98), and returns its result. */
-async function manage(method, ...params) {
-  return (await sendAdminRequest(method, params)).result
+/** Sends a request for administrators (NIP-86, NIP-98). The response has an `error` if the method failed. */
+async function sendAdminRequest(request) {
+  const body = JSON.stringify({ params: [], ...request })
+  const bytes = new TextEncoder().encode(body)
+  // Browsers offer `crypto.subtle` only over HTTPS and on localhost.
+  const hash = crypto.subtle ? await crypto.subtle.digest('SHA-256', bytes) : (await loadLibrary()).sha256(bytes)
+  // The relay accepts each signature once.
+  const event = await sign(27235, [['u', HTTP_URL], ['method', 'POST'], ['payload', toHex(new Uint8Array(hash))], ['nonce', randomToken()]])
+  const headers = { 'Content-Type': 'application/nostr+json+rpc', Authorization: `Nostr ${btoa(JSON.stringify(event))}` }
+  const response = await askRelay('', { method: 'POST', headers, body })
+  if (!response.isOk) throw new Error(reworded(response.error))
+  administratorKey = event.pubkey
+  showProblems(response.problems ?? [])
+  return response
 }
 
-/**
- * @param {string} method
- * @param {(string | number)[]} params
- * @returns {Promise<{ result: any, message?: string }>} `message` says what has changed, or why nothing did.
- */
-async function sendAdminRequest(method, params) {
-  if (!crypto.subtle) throw new Error('Open this page over HTTPS or on localhost: browsers cannot hash requests elsewhere.')
-  const body = JSON.stringify({ method, params })
-  const payload = toHex(new Uint8Array(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(body))))
-  // The relay accepts each signature once.
-  const nonce = crypto.randomUUID()
-  const event = await sign(27235, [['u', HTTP_URL], ['method', 'POST'], ['payload', payload], ['nonce', nonce]])
-  const headers = { 'Content-Type': 'application/nostr+json+rpc', Authorization: `Nostr ${btoa(JSON.stringify(event))}` }
-  const response = await fetch(HTTP_URL, { method: 'POST', headers, body }).catch(() => {
-    throw new Error('The relay cannot be reached. Check your connection, and try again.')
-  })
-  if (response.ok) administratorKey = event.pubkey
-  const { result, message, problems, error } = await response.json().catch(() => ({ error: `HTTP status ${response.status}` }))
-  if (error) throw new Error(`The relay refused: ${error}`)
-  showProblems(problems ?? [])
-  return { result, message }
+/** What a method would do. */
+async function dryRun(...params) {
+  const { result, error } = await sendAdminRequest({ method: 'dryrun', params })
+  if (error) throw new Error(reworded(error))
+  return result
 }

@@ -24,6 +24,16 @@ interface Signer {
 /** What the user connects a signer for. */
 type Purpose = 'login' | 'admin' | 'join' | 'leave'
 
+/** An error from the relay, or about the connection to it. */
+interface RelayError extends Error {
+  /** The machine-readable start of the relay's reason, such as 'auth-required'. */
+  prefix?: string
+  isUnanswered?: boolean
+}
+
+/** Set by vendor/links.min.js. */
+declare const linkLibrary: typeof import('../../../scripts/page/library/links.mjs')
+
 type Library = typeof import('../../../scripts/page/library/entry.mjs')
 
 interface Window {
@@ -38,18 +48,22 @@ interface Window {
 declare const HTTP_URL: string
 declare const RELAY_URL: string
 declare const SOCKET_URL: string
+declare function asSentence(text: string): string
+declare function askRelay(query: string, options?: RequestInit): Promise<any>
 declare function authenticate(): Promise<void>
+declare function deniesAccess(error: RelayError): boolean
 declare function disconnect(): void
-declare function findTag(event: NostrEvent, name: string): string[] | undefined
+declare function dryRun(method: string, ...params: string[]): Promise<any>
 declare function isHex32(text: string): boolean
-declare function manage(method: string, ...params: string[]): Promise<any>
 declare function nowInSeconds(): number
 declare function publish(event: SignedEvent): Promise<{ isAccepted: boolean; reason: string }>
+declare function readWithLogin(filter: object): Promise<NostrEvent[]>
 declare function refuseSecret(text: string): void
+declare function sendAdminRequest(request: object): Promise<Reply & { lists?: Reply[] }>
 declare function storedEvents(filter: object): Promise<NostrEvent[]>
 declare function subscribe(
   filters: object[],
-  handler: { EVENT(event: NostrEvent): void; EOSE(): void; CLOSED(reason: string): void },
+  handler: { EVENT(event: NostrEvent): void; EOSE(): void; CLOSED(error: RelayError): void },
 ): () => void
 declare function toHex(bytes: Uint8Array): string
 
@@ -59,24 +73,43 @@ type Child = Node | string | false | undefined
 
 declare const names: Map<string, string>
 declare function $(id: string): HTMLElement
-declare function button(text: string, onclick: () => unknown, className?: string): HTMLButtonElement
+declare function button(text: string, onclick: (event: MouseEvent) => unknown, className?: string): HTMLButtonElement
 declare function element(name: string, ...children: (Child | Child[])[]): HTMLElement
+declare function eventArticle(event: NostrEvent): HTMLElement
+declare function eventContent(event: NostrEvent, limits: import('./text.js').TextLimits): HTMLElement
 declare function folded(title: Node | string, content: () => Node): HTMLElement
+declare function mention(uri: string): HTMLElement
 declare function person(pubkey: string): HTMLElement
 declare function plural(count: number, one: string, many?: string): string
-declare function richText(text: string): HTMLElement
-declare function shorten(text: string, max: number): string
+declare function refreshNames(container: HTMLElement): void
 declare function shortTime(seconds: number): string
-declare function showStatus(line: HTMLElement, message: string | Error): void
+declare function showStatus(line: HTMLElement, message: string | Node | Error): void
 
 // admin.js
 
-declare function askConfirmation(warning: [title: string, text: string], target: Node): Promise<string | null>
-declare function attempt(task: () => Promise<string | void>): Promise<void>
-declare function rows<Entry>(entries: Entry[], emptyText: string, row: (entry: Entry) => HTMLElement): HTMLElement
+declare function authorButtons(pubkey: string): Child[]
+declare function banButtons(event: NostrEvent | { id: string }): Child[]
+declare function entryRow(subject: Node, detail: Child[], buttons: Child[]): HTMLElement
 declare function shortCode(code: string): HTMLElement
 
 // The typed scripts
+
+declare const quoted: typeof import('./text.js').quoted
+declare const shorten: typeof import('./text.js').shorten
+
+declare const ReadStamp: typeof import('./freshness.js').ReadStamp
+declare const announceChange: typeof import('./freshness.js').announceChange
+declare const drawList: typeof import('./freshness.js').drawList
+declare const isPaused: typeof import('./freshness.js').isPaused
+declare const keepCurrent: typeof import('./freshness.js').keepCurrent
+declare const onChange: typeof import('./freshness.js').onChange
+
+type Reply = import('./actions.js').Reply
+declare const actionButton: typeof import('./actions.js').actionButton
+declare const entryList: typeof import('./actions.js').entryList
+declare const isJustBanned: typeof import('./actions.js').isJustBanned
+declare const perform: typeof import('./actions.js').perform
+declare const reworded: typeof import('./actions.js').reworded
 
 declare const copyField: typeof import('./sharing.js').copyField
 declare const fromTemplate: typeof import('./sharing.js').fromTemplate
@@ -90,6 +123,7 @@ declare const APPROVAL_MS_MAX: number
 declare const RemoteSigner: typeof import('./remote-signer.js').RemoteSigner
 declare const parseBunkerAddress: typeof import('./remote-signer.js').parseBunkerAddress
 declare const parseObject: typeof import('./remote-signer.js').parseObject
+declare const parseUrl: typeof import('./remote-signer.js').parseUrl
 declare const randomToken: typeof import('./remote-signer.js').randomToken
 declare const signerRefusal: typeof import('./remote-signer.js').signerRefusal
 

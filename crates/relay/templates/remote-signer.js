@@ -70,7 +70,7 @@ function mayConnectTo(url) {
  * @param {string} text
  * @returns {URL | undefined}
  */
-function parseUrl(text) {
+export function parseUrl(text) {
   try {
     return new URL(text)
   } catch {
@@ -212,7 +212,9 @@ export class RemoteSigner {
     const signer = this.session.signer ?? ''
     try {
       const content = encrypt(request.json, getConversationKey(this.#secretKey, signer))
-      const draft = { kind: SIGNER_MESSAGE_KIND, tags: [['p', signer]], content, created_at: nowInSeconds() }
+      // Signers ignore messages that look old to them, and their clock may be this device's or a correct one.
+      const created_at = Math.max(nowInSeconds(), Math.floor(Date.now() / 1000))
+      const draft = { kind: SIGNER_MESSAGE_KIND, tags: [['p', signer]], content, created_at }
       const event = finalizeEvent(draft, this.#secretKey)
       await Promise.any(this.#sockets.map(socket => socket.publish(event)))
     } catch (error) {

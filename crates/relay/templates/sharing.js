@@ -7,6 +7,7 @@ const SVG = 'http://www.w3.org/2000/svg'
 /** The white margin that scanners need around a QR code, in modules (ISO/IEC 18004). */
 const QR_BORDER = 4
 const COPIED_MS = 2000
+const LIBRARY_LOAD_MS_MAX = 15_000
 
 /** @type {Promise<Library> | undefined} */
 let libraryLoad
@@ -18,11 +19,17 @@ let libraryLoad
 export function loadLibrary() {
   libraryLoad ??= new Promise((resolve, reject) => {
     const script = /** @type {HTMLScriptElement} */ (fromTemplate('library'))
-    script.onload = () => resolve(window.pageLibrary)
-    script.onerror = () => {
+    const fail = () => {
+      clearTimeout(timer)
       libraryLoad = undefined
       script.remove()
       reject(new Error('A part of this page could not be loaded. Check your connection, and reload the page.'))
+    }
+    const timer = setTimeout(fail, LIBRARY_LOAD_MS_MAX)
+    script.onerror = fail
+    script.onload = () => {
+      clearTimeout(timer)
+      resolve(window.pageLibrary)
     }
     document.head.append(script)
   })

@@ -166,7 +166,8 @@ export class SignerSocket {
 
   /** @param {string} reason */
   #refusal(reason) {
-    return new Error(`The relay ${this.#url} does not carry your signer's messages: ${shorten(reason, REFUSAL_CHARS_MAX)}`)
+    const words = shorten(reason.replace(/^[a-z-]+: /, ''), REFUSAL_CHARS_MAX)
+    return new Error(`The relay ${this.#url} does not carry your signer's messages: ${words}`)
   }
 
   /** @param {Error} error */

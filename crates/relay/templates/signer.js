@@ -1,8 +1,8 @@
 // Who signs for the user: a browser extension (NIP-07), or a remote signer (NIP-46) that a dialog connects.
 
 /// <reference path="./page.d.ts" />
-/* global $, APPROVAL_MS_MAX, HTTP_URL, RemoteSigner, SOCKET_URL, copyField, element, isHex32, loadLibrary, nowInSeconds */
-/* global parseBunkerAddress, parseObject, person, qrCode, randomToken, showStatus, signerRefusal, toHex */
+/* global $, APPROVAL_MS_MAX, HTTP_URL, RemoteSigner, SOCKET_URL, copyField, disconnect, element, isHex32, loadLibrary */
+/* global nowInSeconds, parseBunkerAddress, parseObject, person, qrCode, randomToken, refreshNames, showStatus, signerRefusal, toHex */
 
 /** @import { SignerRequest, SignerSession } from './remote-signer.js' */
 
@@ -23,6 +23,8 @@ let remoteSigner
 let savedSession = readSession()
 /** Shared by all that want a signature while a signer is being connected. @type {Promise<RemoteSigner> | undefined} */
 let signerConnection
+/** The key that has logged in, to read or to administer. @type {string | undefined} */
+let loginKey
 
 /**
  * Has the user sign an event without content. Without an extension, it asks for a remote signer.
@@ -98,9 +100,18 @@ function saveSession(session) {
   showSession()
 }
 
+/** @param {string} pubkey */
+export function showLoginOf(pubkey) {
+  loginKey = pubkey
+  showSession()
+  // Profiles may have needed the login.
+  refreshNames(document.body)
+}
+
 function showSession() {
-  $('session').hidden = !savedSession
-  $('session-user').replaceChildren(savedSession?.user ? person(savedSession.user) : '')
+  const user = loginKey ?? savedSession?.user
+  $('session').hidden = !user
+  $('session-user').replaceChildren(user ? person(user) : '')
   // Without an extension, the ordinary buttons lead to a remote signer.
   for (const offer of document.querySelectorAll('[data-offers-remote-signer]')) {
     offer.toggleAttribute('hidden', !window.nostr || savedSession !== undefined)
@@ -119,10 +130,15 @@ export async function currentRemoteSigner(purpose) {
   return signerConnection
 }
 
-/** Forgets the remote signer. The reload ends the logins on the page's socket. */
+/** Forgets the remote signer, and all that was read. The screen is cleared first, since the reload may hang. */
 export async function logOut() {
   const session = savedSession
+  loginKey = undefined
   saveSession(undefined)
+  disconnect()
+  $('main').hidden = true
+  for (const id of ['notes', 'results', 'view', 'problems']) document.getElementById(id)?.replaceChildren()
+  showStatus($('admin-status'), 'You have logged out.')
   try {
     if (session) await (remoteSigner ?? new RemoteSigner(await loadLibrary(), session, showWaiting)).logOut()
   } finally {
@@ -247,7 +263,7 @@ function showWaiting(waiting) {
 $('signer-cancel').onclick = () => signerDialog.close()
 $('waiting-again').onclick = () => remoteSigner?.askAgain()
 $('waiting-cancel').onclick = () => remoteSigner?.cancel()
-$('disconnect').onclick = logOut
+$('log-out').onclick = logOut
 document.addEventListener('visibilitychange', () => document.hidden || remoteSigner?.wake())
 addEventListener('online', () => remoteSigner?.wake())
 // Some extensions arrive after this script.

@@ -41,6 +41,7 @@ if ($('no-invitations')) {
 const figureTemplate = document.querySelector('figure')
 
 function showActivity({ uptime, stored, figures, mirrors }) {
+  const mirrorsBefore = $('mirrors').textContent
   $('uptime').textContent = uptime
   $('stored').textContent = stored
   // Elements are changed in place, so that a screen reader keeps its position.
@@ -58,35 +59,33 @@ function showActivity({ uptime, stored, figures, mirrors }) {
     node.textContent = mirror.text
     node.dataset.state = mirror.state
   })
+  if ($('mirrors').textContent !== mirrorsBefore) onMirrorChange()
 }
 
-async function refreshActivity() {
-  if ($('refresh').checked && !document.hidden) {
-    try {
-      const response = await fetch(`${HTTP_URL}?activity`, { signal: AbortSignal.timeout(5 * REFRESH_MS) })
-      showActivity(await response.json())
-      $('offline').textContent = ''
-    } catch {
-      $('offline').textContent ||= 'The relay is not responding. These figures are out of date.'
-    }
-  }
-  setTimeout(refreshActivity, REFRESH_MS)
+if (figureTemplate) {
+  const failure = 'The relay is not responding. These figures are out of date.'
+  keepCurrent({ place: $('activity-stamp'), periodMs: REFRESH_MS, read: () => askRelay('?activity'), show: showActivity, failure })
 }
-
-if (figureTemplate) setTimeout(refreshActivity, REFRESH_MS)
 
 // The console
 
-/** Ends the subscription of the last query; undefined before the first. */
-let stopQuery
+/** The text of the filter whose results are shown; undefined before the first query. */
+let shownFilter
+/** Newest first. */
+let results = []
+/** Ends the subscription of the last query. */
+let stopQuery = () => {}
+const resultsStamp = new ReadStamp($('results-stamp'), refreshResults)
 /** The buttons below a result. admin.js adds some after a login. */
 let resultButtons = () => []
 
 /** Lets the relay read keys, ids and dates as people write them. Where it cannot be asked, npub and note work. */
 async function readFilter(typed) {
   const json = JSON.stringify(typed)
-  const url = `${HTTP_URL}?filter=${encodeURIComponent(json)}`
-  const answer = url.length <= URL_CHARS_MAX && (await fetch(url).then(response => response.json()).catch(() => false))
+  const query = `?filter=${encodeURIComponent(json)}`
+  // The socket would only wait as long again.
+  const unlessFrozen = error => (error.message === NOT_RESPONDING ? Promise.reject(error) : false)
+  const answer = (HTTP_URL + query).length <= URL_CHARS_MAX && (await askRelay(query).catch(unlessFrozen))
   if (!answer) return JSON.parse(json, (_, value) => (typeof value === 'string' && fromBech32(value)) || value)
   if (answer.error) throw new Error(answer.error)
   return answer.filter
@@ -102,31 +101,54 @@ function parseFilters(json) {
   }))
 }
 
-function prependResults(events) {
-  const item = event => element('li', eventArticle(event), element('div.row', resultButtons(event)))
-  $('results').prepend(...events.map(item))
-  while ($('results').children.length > RESULTS_MAX) $('results').lastChild.remove()
+function drawResults() {
+  results = results.filter(event => !isJustBanned(event)).slice(0, RESULTS_MAX)
+  drawList($('results'), results, event => event.id, event => element('li', eventArticle(event), element('div.row', resultButtons(event))))
 }
 
-async function runQuery() {
+function clearResults() {
+  results = []
+  drawResults()
+  resultsStamp.clear()
+}
+
+function runQuery() {
+  shownFilter = $('filter').value
+  clearResults()
+  showStatus($('query-status'), 'Asking the relay…')
+  refreshResults()
+}
+
+function showQueryError(error) {
   const status = (...message) => showStatus($('query-status'), ...message)
-  stopQuery?.()
-  $('results').replaceChildren()
-  status('Asking the relay…')
+  const login = button('Log in to read', () => authenticate().then(refreshResults, failure => status(failure, login)))
+  status(error, error.prefix === 'auth-required' ? login : '')
+  if (deniesAccess(error)) clearResults()
+  else if (results.length) resultsStamp.markOld('These results may be out of date.')
+}
+
+/** Runs the last query. Its old results stay until the new ones are complete. */
+async function refreshResults() {
+  if (shownFilter === undefined) return
+  stopQuery()
   let isStopped = false
   stopQuery = () => (isStopped = true)
   let filters
   try {
-    filters = await parseFilters($('filter').value)
+    filters = await parseFilters(shownFilter)
   } catch (error) {
-    if (!isStopped) status(new Error(`This is not a filter: ${error.message}`))
+    if (!isStopped) showQueryError(error.isUnanswered ? error : new Error(`This is not a filter: ${error.message}`))
     return
   }
   if (isStopped) return
   // Not drawn yet, newest first.
   const waiting = []
-  const draw = () => prependResults(waiting.splice(0))
   let liveTimer
+  const drawNew = () => {
+    if (!waiting.length) return
+    results.unshift(...waiting.splice(0))
+    drawResults()
+  }
   const close = subscribe(filters, {
     EVENT(event) {
       if (liveTimer) waiting.unshift(event)
@@ -134,17 +156,19 @@ async function runQuery() {
       waiting.splice(RESULTS_MAX)
     },
     EOSE() {
-      const found = waiting.length < RESULTS_MAX ? plural(waiting.length, 'event') : `The first ${RESULTS_MAX} events`
-      status($('follow').checked ? `${found}. New ones appear at the top.` : `${found}.`)
-      draw()
-      if ($('follow').checked) liveTimer = setInterval(draw, DRAW_MS)
+      results = waiting.splice(0)
+      drawResults()
+      refreshNames($('results'))
+      resultsStamp.markRead()
+      const found = results.length < RESULTS_MAX ? plural(results.length, 'event') : `the first ${RESULTS_MAX} events`
+      showStatus($('query-status'), `Found ${found}.${$('follow').checked ? ' New ones appear at the top.' : ''}`)
+      if ($('follow').checked) liveTimer = setInterval(drawNew, DRAW_MS)
       else close()
     },
-    CLOSED(reason) {
+    CLOSED(error) {
       clearInterval(liveTimer)
-      draw()
-      const login = button('Log in to read', () => authenticate().then(runQuery, error => status(error, login)))
-      status(new Error(reason), reason.startsWith('auth-required:') ? login : '')
+      if (liveTimer || !results.length) drawNew()
+      showQueryError(error)
     },
   })
   stopQuery = () => {
@@ -152,6 +176,8 @@ async function runQuery() {
     clearInterval(liveTimer)
   }
 }
+
+onChange(refreshResults)
 
 function runFilter(json) {
   $('filter').value = json
@@ -170,7 +196,7 @@ $('search')?.addEventListener('submit', event => {
 
 $('follow').onchange = () => {
   if ($('follow').checked) return runQuery()
-  stopQuery?.()
+  stopQuery()
   showStatus($('query-status'), 'Stopped following.')
 }
 

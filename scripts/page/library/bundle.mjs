@@ -1,4 +1,5 @@
-// Prints the bundle of entry.mjs, headed by the version and the licence of each package in it. Start it with build.sh.
+// `bundle.mjs ENTRY GLOBAL` prints a bundle, headed by the version and the licence of each package in it.
+// Start it with build.sh.
 
 import { readFileSync, readdirSync } from 'node:fs'
 import { join } from 'node:path'
@@ -18,13 +19,14 @@ function notice(folder) {
   return `== ${name} ${version} (${license})\n\n${read(licenceFile).replaceAll('\r\n', '\n').trim()}`
 }
 
+const [entry, globalName] = process.argv.slice(2)
 const { metafile, outputFiles } = await build({
   absWorkingDir: import.meta.dirname,
-  entryPoints: ['entry.mjs'],
+  entryPoints: [entry],
   bundle: true,
   minify: true,
   format: 'iife',
-  globalName: 'pageLibrary',
+  globalName,
   target: 'es2022',
   legalComments: 'none',
   metafile: true,

@@ -4,5 +4,7 @@
 export { decrypt, encrypt, getConversationKey } from 'nostr-tools/nip44'
 export { finalizeEvent, generateSecretKey, getPublicKey, verifyEvent } from 'nostr-tools/pure'
 export { hexToBytes } from 'nostr-tools/utils'
+// Browsers offer no SHA-256 to a page without HTTPS.
+export { sha256 } from '@noble/hashes/sha2.js'
 // QR codes, without dependencies.
 export { encode as encodeQr } from 'uqr'

@@ -1,0 +1,3 @@
+// Finds the links in notes. `just page-library` bundles it into crates/relay/templates/vendor.
+
+export { LinkifyIt } from 'linkify-it'
