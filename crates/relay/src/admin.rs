@@ -31,6 +31,7 @@ mod invite_links;
 mod invite_preview;
 mod lockout_guards;
 mod membership;
+mod non_member_quota;
 mod reports;
 mod upstreams;
 mod usage;
@@ -50,11 +51,11 @@ pub use self::access_summary::{AccessSummary, Audience};
 use self::action::Action;
 pub(crate) use self::announcer::{Announcer, is_relay_only_kind};
 use self::auth::AdminAuth;
-use self::change_summary::{Summary, summarise};
+use self::change_summary::{Summary, summarise, with_closed_codes};
 pub(crate) use self::enforcer::Enforcer;
 use self::lockout_guards::LockoutGuards;
-use self::membership::InviteRules;
 pub(crate) use self::membership::OkResult;
+use self::membership::{InviteRules, removed_key};
 use crate::cluster::Node;
 use crate::config::Config;
 use crate::limits::ADMIN_LOGGED_BYTES_MAX;
@@ -64,6 +65,9 @@ use crate::system::clock;
 
 /// The media type of requests (NIP-86).
 pub(crate) const MEDIA_TYPE: &str = "application/nostr+json+rpc";
+
+/// How many requests of a `lists` field are answered. Each of them may scan the store.
+const ATTACHED_LISTS_MAX: usize = 8;
 
 /// Where a request over HTTP comes from.
 #[derive(Clone, Copy)]
@@ -169,15 +173,28 @@ impl Admin {
             Ok(key) => key,
             Err((status, why)) => return (status, json!({ "error": why }).to_string()),
         };
-        let response = match self.execute(Caller::Http { key, origin }, body) {
-            Ok(reply) => json!(reply),
-            Err(error) => json!({ "error": error }),
-        };
+        let caller = Caller::Http { key, origin };
+        let mut response = to_response(self.execute(caller, body));
+        // The admin UI redraws its view from these lists, which saves it a second signature.
+        let request: Value = serde_json::from_slice(body).unwrap_or_default();
+        if let Some(lists) = request["lists"].as_array() {
+            let lists = lists.iter().take(ATTACHED_LISTS_MAX);
+            response["lists"] =
+                lists.map(|list| to_response(self.read_list(caller, list))).collect();
+        }
         (StatusCode::OK, response.to_string())
     }
 
+    /// Executes one of the requests in another request's `lists` field, which may only read.
+    fn read_list(&self, caller: Caller, request: &Value) -> Result<Reply, String> {
+        if !request["method"].as_str().is_some_and(|method| method.starts_with("list")) {
+            return Err("\"lists\" takes only methods whose name begins with list".to_owned());
+        }
+        self.execute(caller, request.to_string().as_bytes())
+    }
+
     /// Executes a request from the control socket, which needs no signature. With `"explain": true`
-    /// it returns the full HTTP response object; otherwise only the result, as older CLIs expect.
+    /// it returns the full HTTP response object; otherwise only the result.
     pub(crate) fn handle_local(&self, body: &str) -> anyhow::Result<Value> {
         let reply =
             self.execute(Caller::ControlSocket, body.as_bytes()).map_err(anyhow::Error::msg)?;
@@ -266,20 +283,22 @@ impl Admin {
             "listreportedpubkeys" => {
                 let moderation = Arc::clone(&self.app.policy.current().moderation);
                 let reported_pubkeys = reports::reported_pubkeys(&self.store, &moderation);
-                Ok(Reply::without_message(reported_pubkeys.map_err(|error| error.to_string())?))
+                Ok(reported_pubkeys.map_err(|error| error.to_string())?)
             }
+            "dismissreports" => Ok(self.dismiss_reports(params)?),
             "listrecentevents" => {
                 Ok(self.list_recent_events(caller, params).map_err(error_chain)?)
             }
             // No `?`: a failed call may have removed some events, so it must still be logged.
             "deleteeventsfrom" => self.delete_events_from(params).map_err(error_chain),
+            "freenonmemberquota" => self.free_non_member_quota().map_err(error_chain),
             "supportedmethods" => Ok(Reply::without_message(self.supported_methods())),
             _ if invite_codes::METHODS.contains(&method) => {
                 Ok(self.manage_claims(caller.key(), method, params)?)
             }
             _ => match Action::of(method, params) {
                 Some(action) => self.moderate(action, caller, body)?.map(Reply::done),
-                None => Ok(Reply::without_message(self.list(body)?)),
+                None => Ok(self.list(body)?),
             },
         };
         let previewed_method =
@@ -299,8 +318,10 @@ impl Admin {
         names.extend([
             "listupstreams",
             "listreportedpubkeys",
+            "dismissreports",
             "listrecentevents",
             "deleteeventsfrom",
+            "freenonmemberquota",
         ]);
         if self.has_invitations() {
             names.extend(invite_codes::METHODS);
@@ -324,7 +345,8 @@ impl Admin {
         let before = Arc::clone(&self.app.policy.current().moderation);
         let states = actions.iter().map(|action| self.capture_state(*action));
         let states = states.collect::<Result<Vec<_>, _>>()?;
-        self.end_invitations_for(actions)
+        let closed_codes = self
+            .end_invitations_for(actions)
             .map_err(|error| format!("cannot save the change: {error}"))?;
         for action in actions {
             self.keep_banned_events_removed(*action, &before)
@@ -338,8 +360,14 @@ impl Admin {
             let why = format!("the change was applied, but publishing the roles failed: {error:#}");
             return Ok(vec![Err(why); actions.len()]);
         }
-        let summaries = actions.iter().zip(&states);
-        Ok(summaries.map(|(action, state)| summarise(*action, state, &after)).collect())
+        let summaries = actions.iter().zip(&states).map(|(action, state)| {
+            let summary = summarise(*action, state, &after);
+            match removed_key(action).and_then(|key| closed_codes.get(&key)) {
+                Some(codes) => with_closed_codes(summary, *codes),
+                None => summary,
+            }
+        });
+        Ok(summaries.collect())
     }
 
     /// Applies a request here and on the other nodes.
@@ -376,25 +404,33 @@ impl Admin {
     }
 
     /// Executes a read-only moderation method, or returns the error for a malformed request.
-    fn list(&self, body: &[u8]) -> Result<Value, String> {
-        match self.apply_and_replicate(body)? {
-            FollowUp::Answer(list) => Ok(list),
+    fn list(&self, body: &[u8]) -> Result<Reply, String> {
+        let moderation = Arc::clone(&self.app.policy.current().moderation);
+        let result = match self.apply_and_replicate(body)? {
+            FollowUp::Answer(list) => list,
             FollowUp::ListReports => {
-                let moderation = Arc::clone(&self.app.policy.current().moderation);
-                reports::unmoderated_events(&self.store, &moderation)
-                    .map_err(|error| error.to_string())
+                return reports::unmoderated_events(&self.store, &moderation)
+                    .map_err(|error| error.to_string());
             }
             FollowUp::ListTopAuthors => {
-                usage::top_authors(&self.store).map_err(|error| error.to_string())
+                usage::top_authors(&self.store, &moderation).map_err(|error| error.to_string())?
             }
-            FollowUp::ListTopClients => Ok(usage::top_clients(&self.app.registry)),
-            FollowUp::ListMembers(only) => Ok(self.app.policy.current().list_members(only)),
+            FollowUp::ListTopClients => usage::top_clients(&self.app.registry),
+            FollowUp::ListMembers(only) => self.app.policy.current().list_members(only),
             FollowUp::Done
             | FollowUp::ChangeDocument
             | FollowUp::RemoveEvent(_)
             | FollowUp::RemoveAuthor(_)
-            | FollowUp::Disconnect(_) => Ok(true.into()),
-        }
+            | FollowUp::Disconnect(_) => true.into(),
+        };
+        Ok(Reply::without_message(result))
+    }
+}
+
+fn to_response(outcome: Result<Reply, String>) -> Value {
+    match outcome {
+        Ok(reply) => json!(reply),
+        Err(error) => json!({ "error": error }),
     }
 }
 
@@ -411,9 +447,9 @@ fn error_chain(error: anyhow::Error) -> String {
 /// Rejects a request that has more parameters than its method uses.
 fn reject_extra_params(method: &str, params: &[Value]) -> Result<(), String> {
     let params_max = match method {
-        "listupstreams" | "listreportedpubkeys" | "listclaims" => 0,
+        "listupstreams" | "listreportedpubkeys" | "listclaims" | "freenonmemberquota" => 0,
         "deleteclaim" | "revokeclaim" | "listinvitations" => 1,
-        "listrecentevents" => 1,
+        "listrecentevents" | "dismissreports" => 1,
         "createclaim" | "deleteeventsfrom" | "batch" => 3,
         _ => return check_params(method, params),
     };

@@ -81,7 +81,6 @@ use crate::mirrors::MirroredStore;
 use crate::server::{AppState, Core};
 use crate::system::{clock, random_bytes};
 use crate::upkeep::removal::Remover;
-use crate::upkeep::retention::FloodCheck;
 
 /// Receives other nodes' moderation decisions. It is a trait because `admin` depends on this
 /// module.
@@ -116,8 +115,6 @@ pub(crate) struct Node {
     removals: Arc<RemovalLog>,
     /// Set when the removal log must be replayed because the store may still hold removed events.
     is_removal_pending: AtomicBool,
-    is_copying_history: AtomicBool,
-    flood_check: FloodCheck,
     remover: Remover,
     admitter: Sender<AdmitterInput>,
     app: Arc<AppState>,
@@ -179,8 +176,6 @@ impl Node {
             tombstones,
             removals,
             is_removal_pending: AtomicBool::new(true),
-            is_copying_history: AtomicBool::new(false),
-            flood_check: FloodCheck::default(),
             remover: core.remover().clone(),
             admitter: core.admitter().clone(),
             app: Arc::clone(app),
@@ -271,8 +266,8 @@ impl Node {
         self.restrictions.exposure(source).filter(|_| !self.makes_public)
     }
 
-    /// Older releases do not label their messages with read restrictions. A public node reads such
-    /// messages only if another public node already serves all of the cluster's events.
+    /// The stream may still hold messages that have no label with read restrictions. A public node
+    /// reads them only if another public node already serves all of the cluster's events.
     fn may_serve_unlabelled(&self) -> bool {
         if self.makes_public || self.restrictions.members_only || self.peers.is_empty() {
             return true;

@@ -1,7 +1,6 @@
 //! The configuration. `Config` mirrors the file: the setting `store.archive` is
-//! `config.store.archive`. Newer settings are in [`ExtraSettings`].
+//! `config.store.archive`.
 
-mod extra;
 pub(crate) mod host_limits;
 mod ineffective_settings;
 mod resolve;
@@ -17,15 +16,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use serde_json::json;
 use sha2::{Digest, Sha256};
 use zeolite_policy::{KindRule, Retention, RetentionRule, Rules};
 use zeolite_proto::PrivateKinds;
 use zeolite_session::{LoginTerms, SessionLimits};
 use zeolite_settings::secrets::{hide_password, hide_possible_secrets};
-use zeolite_settings::{Setting, Table, Value, parse_bytes, text};
+use zeolite_settings::{Setting, Table, Value, non_default, parse_bytes, text};
 
-use extra::all_settings;
-pub use extra::{ExtraSettings, SignatureVerifier};
 pub(crate) use resolve::UPGRADE_VARIABLE;
 pub use resolve::{file_bytes, load, load_without_environment};
 pub use tables::*;
@@ -45,12 +43,13 @@ const UPPER_BOUNDS: [(&str, &str); 8] = [
     ("clients.connection_bytes_per_s", "clients.bytes_per_s"),
 ];
 
+/// The digest of the default rules in saved sync states. Another value would cause a resync.
+const DEFAULT_RULES_DIGEST: u128 = 0xe5f9abcf_bf56637e_735828e7_9678c5a7;
+
 /// A configuration, and where its values came from.
 #[derive(Debug)]
 pub struct Resolved {
     pub config: Config,
-    /// The settings that `config` has no field for.
-    pub extra: ExtraSettings,
     pub warnings: Vec<String>,
     /// The unparsed value of each setting, by key.
     values: BTreeMap<String, Value>,
@@ -292,7 +291,7 @@ impl Config {
 
     fn print(&mut self, line: impl Fn(Setting<'_>) -> String) -> String {
         let (mut out, mut table) = (String::new(), String::new());
-        for setting in all_settings(self, &mut ExtraSettings::default()) {
+        for setting in self.settings("") {
             if setting.table != table {
                 table.clone_from(&setting.table);
                 out += &match table.split_once('.') {
@@ -333,15 +332,37 @@ impl Config {
         Rules { of_kinds: self.kind.clone(), retention, own_urls, ..self.policy.clone() }
     }
 
-    pub(crate) fn rules_digest(&self, extra: &ExtraSettings) -> RulesDigest {
+    pub(crate) fn rules_digest(&self) -> RulesDigest {
         let rules = self.rules();
         let evicts = rules.retention.bytes_max.is_some() || !rules.retention.rules.is_empty();
-        let hash = Sha256::digest(format!("{rules:?} {:?}{}", self.limits, extra.changed_rules()));
-        RulesDigest {
-            digest: u128::from_be_bytes(*hash.first_chunk().expect("a hash is longer")),
-            evicts,
-            retention: Arc::new(rules.retention),
-        }
+        let fingerprint = self.rules_fingerprint();
+        let digest = if fingerprint == Self::default().rules_fingerprint() {
+            DEFAULT_RULES_DIGEST
+        } else {
+            u128::from_be_bytes(
+                *Sha256::digest(fingerprint).first_chunk().expect("a hash is longer"),
+            )
+        };
+        RulesDigest { digest, evicts, retention: Arc::new(rules.retention) }
+    }
+
+    /// The non-default settings that reject, leave out or remove events. Mirrors save its hash with
+    /// their sync state, and resync if it changes.
+    fn rules_fingerprint(&self) -> String {
+        let StoreConfig { events_bytes_max, archive_age_s_max, .. } = &self.store;
+        let kinds: Vec<_> = self.kind.iter().map(non_default).collect();
+        let retention: Vec<_> = self.retention.iter().map(non_default).collect();
+        let parts = json!([
+            ["policy", non_default(&self.policy)],
+            ["limits", non_default(&self.limits)],
+            ["kind", kinds],
+            ["retention", retention],
+            ["store.events_bytes_max", events_bytes_max],
+            ["store.archive_age_s_max", archive_age_s_max],
+            ["relay.urls", self.relay.urls],
+            ["auth.republish", self.auth.republish],
+        ]);
+        parts.to_string()
     }
 
     pub(crate) fn session_limits(&self) -> SessionLimits {

@@ -1,8 +1,7 @@
 //! The data directory: opens the store, and reads and writes the state files next to it.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -10,10 +9,10 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
-use sha2::{Digest, Sha256};
 use zeolite_policy::Retention;
+use zeolite_settings::read::text_file;
 use zeolite_store::{
-    Admitter, Committer, DATA_FILE, Exempt, OpenError, Options, Store, inherit_owner,
+    Admitter, Committer, DATA_FILE, Exempt, OpenError, Options, Store, create_private_file,
 };
 
 pub use self::access::{is_exposure, is_for_members, remember_access, remember_access_in_copy};
@@ -24,25 +23,23 @@ use crate::config::Config;
 
 pub(crate) mod access;
 mod backup_copies;
-#[doc(hidden)]
-pub mod backup_status;
+pub(crate) mod backup_status;
 mod copy;
 pub(crate) mod crash_marker;
 mod entries;
 pub(crate) mod invitations;
 pub(crate) mod line_log;
 pub(crate) mod non_member_file;
-pub mod policy;
+pub(crate) mod policy;
 pub(crate) mod relay_key;
 pub(crate) mod removals;
-#[doc(hidden)]
-pub mod restore;
-pub mod retention_floor;
-pub mod secret_key;
+pub(crate) mod restore;
+pub(crate) mod secret_key;
 pub(crate) mod tombstones;
+pub(crate) mod watermark_file;
 
 /// The file of used NIP-98 tokens, which prevents replays of admin requests even after a restart.
-pub const USED_REQUESTS_FILE: &str = "admin-used.json";
+pub(crate) const USED_REQUESTS_FILE: &str = "admin-used.json";
 
 /// The file of the eviction journal.
 pub(crate) const EVICTION_FILE: &str = "eviction.json";
@@ -53,6 +50,11 @@ const FILE_VERSION: u64 = 1;
 /// Advice for a corrupt store, worded to follow the store's path in an error message.
 pub const REPAIR_ADVICE: &str = "it is damaged; with the same --config or --db, run `zeolite-relay \
     restore BACKUP`, or salvage the readable events with `zeolite-relay repair --in-place`";
+
+/// Whether the store records who may read it, as it does once a relay has served it.
+pub fn has_read_restrictions(store: &Store) -> bool {
+    access::recorded_private_kinds(store).is_none_or(|kinds| !kinds.is_empty())
+}
 
 /// Opens the store for writing, creating it if necessary. Fails if state files exist but the
 /// database is missing, because a new empty store would hide the data loss.
@@ -76,6 +78,7 @@ pub fn open(dir: &Path, options: Options) -> anyhow::Result<(Store, Admitter, Co
     // A store that cannot be read fails below, with a better error.
     let former_kinds = zeolite_store::private_kinds_of(dir).ok().flatten();
     let opened = zeolite_store::open(dir, options).map_err(advise)?;
+    restore::origin::branch_off_if_backup(&opened.0);
     if let Some(kinds) = former_kinds {
         access::remember_former_kinds(&opened.0, &kinds)?;
     }
@@ -118,7 +121,6 @@ pub fn store_options(config: &Config) -> Options {
 
 /// Makes `store` archive the replaced events of the people whom `config` collects, even while no
 /// collector is running.
-#[doc(hidden)]
 pub fn archive_versions(config: &Config, store: &Store) {
     let people = config.mirror.iter().flat_map(|mirror| &mirror.people);
     store.set_archived_authors(people.copied().collect());
@@ -128,8 +130,7 @@ pub fn archive_versions(config: &Config, store: &Store) {
 /// Returns `None` if there is no size limit.
 pub fn exempt(retention: &Retention) -> Option<Exempt> {
     retention.bytes_max?;
-    let rules = Sha256::digest(format!("{:?}", retention.rules));
-    let rules = u64::from_be_bytes(*rules.first_chunk().expect("a hash is longer"));
+    let rules = retention.rules_fingerprint();
     let retention = retention.clone();
     Some(Exempt { rules, contains: Arc::new(move |event| retention.exempts(event)) })
 }
@@ -168,16 +169,13 @@ pub fn advise(error: OpenError) -> anyhow::Error {
     anyhow::Error::from(error).context(advice)
 }
 
-/// Copies the state files, but not the events. Use [`FilesCopy`] when copying both.
-pub fn copy_files(from: &Path, to: &Path) -> anyhow::Result<()> {
-    FilesCopy::begin(from)?.finish(to)?.into_iter().next().map_or(Ok(()), Err)
-}
-
 /// Reads a state file, or returns `None` if it doesn't exist.
 pub(crate) fn read_file(dir: &Path, name: &str) -> io::Result<Option<String>> {
-    match fs::read_to_string(dir.join(name)) {
+    match fs::read(dir.join(name)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        text => text.map(Some),
+        bytes => text_file(&bytes?)
+            .map(Some)
+            .map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why)),
     }
 }
 
@@ -208,11 +206,7 @@ pub(crate) fn replace_file(dir: &Path, name: &str, content: &str) -> io::Result<
 /// Writes and fsyncs `content` to the temporary file `NAME.new`, and returns that file's path.
 fn write_temp_file(dir: &Path, name: &str, content: &str) -> io::Result<PathBuf> {
     let fresh = dir.join(format!("{name}.new"));
-    // Remove any leftover from a crash, as it would keep its mode. `create_new` catches a failure.
-    let _there_is_none = fs::remove_file(&fresh);
-    let mut options = OpenOptions::new();
-    let mut file = options.write(true).create_new(true).mode(0o600).open(&fresh)?;
-    inherit_owner(&fresh);
+    let mut file = create_private_file(&fresh)?;
     file.write_all(content.as_bytes())?;
     file.sync_all()?;
     Ok(fresh)

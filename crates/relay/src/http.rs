@@ -9,8 +9,9 @@
 //! This file holds the state that all routes share.
 
 pub(crate) mod accept;
-mod exposure_warnings;
 mod handshake;
+pub(crate) mod metrics_port;
+mod missing_limits;
 mod monitor;
 mod nip11;
 mod overflow;
@@ -44,8 +45,16 @@ use crate::conn::auth::AuthService;
 use crate::mirrors::MirrorStatus;
 use crate::server::Core;
 
+/// The addresses that a relay is listening on.
+#[derive(Clone, Copy)]
+pub(crate) struct ListenAddrs {
+    pub(crate) clients: SocketAddr,
+    pub(crate) metrics: Option<SocketAddr>,
+}
+
 pub(crate) struct HttpState {
     config: Config,
+    pub(crate) addrs: ListenAddrs,
     pub(crate) monitor: Monitor,
     mirrors: Vec<MirrorStatus>,
     pub(crate) admin: Arc<Admin>,
@@ -67,16 +76,16 @@ fn member_check(config: &Config, core: &Core) -> MemberCheck {
 impl HttpState {
     pub(crate) fn new(
         config: Config,
-        addr: SocketAddr,
+        addrs: ListenAddrs,
         core: &Core,
         mirrors: Vec<MirrorStatus>,
         enforcer: Enforcer,
         announcer: Arc<Announcer>,
         node: Option<Arc<Node>>,
     ) -> Self {
-        exposure_warnings::report(&core.app().metrics.problems, &config, addr);
+        missing_limits::report(&core.app().metrics.problems, &config, addrs.clients);
         warn_of_overridden_info(&config.relay, &core.app().policy.current().moderation);
-        let own_urls = own_urls(&config, addr);
+        let own_urls = own_urls(&config, addrs.clients);
         let admin = Arc::new(Admin::new(
             &config,
             own_urls.clone(),
@@ -105,6 +114,7 @@ impl HttpState {
             event_count: page::EventCountCache::default(),
             check_state: Mutex::default(),
             config,
+            addrs,
         }
     }
 

@@ -24,7 +24,7 @@
 //! - **Verify** (`ingest/stages/verify.rs`, `store/verify.rs`). Drops duplicates, checks any
 //!   deferred ids together (`proto/id_check.rs`), and batch-verifies the signatures of the
 //!   remaining events.
-//! - **Plugin** (`ingest/stages/plugin.rs`, `policy/plugin.rs`). Consults the write policy plugin,
+//! - **Plugin** (`ingest/stages/plugin.rs`, `plugin/state.rs`). Consults the write policy plugin,
 //!   if there is one. Senders are again served round-robin (`ingest/stages/plugin/scheduler.rs`),
 //!   so order is preserved only within each sender.
 //! - **Admit** (`ingest/stages/admit.rs`, `store/write/admitter.rs`). Restores queue order,
@@ -59,13 +59,13 @@
 //! | `ingest/stages/plugin.rs` | whatever the write policy plugin checks |
 //! | `ingest/stages/admit.rs`, `ingest/checks/recheck.rs` | bans again, and the rules again if they have changed while the event was queued |
 //! | `ingest/checks/membership.rs` | the non-member quota, on a relay with members |
-//! | `ingest/throttle/daily_quota.rs` | the daily storage quota of the client's IP address |
+//! | `ingest/throttle/daily_quota.rs` | the daily storage quota of the client's IP address, and the store's write budget |
 //! | `store/write/decision.rs` | duplicates, newer versions, deletions, requests to vanish, expiration |
 //!
 //! Events from mirrors go through the same checks, except for the daily quota. A mirror's `trust`
 //! setting skips signature verification and admits protected events, and `all_authors` lifts the
 //! membership requirement. Events from other cluster nodes skip the limits, the plugin, and all
-//! rules except retention.
+//! rules except retention, but are charged to the write budget and the non-member quota.
 //!
 //! # Ephemeral events
 //!
@@ -84,7 +84,7 @@ pub(crate) use checks::membership::MembershipCheck;
 pub use checks::precheck::EventGate;
 pub(crate) use checks::precheck::check_policy;
 pub(crate) use checks::recheck::PolicyVersion;
-pub(crate) use origin::{BatchOutcomes, Upstream, Verification};
+pub(crate) use origin::{BackfillGuard, BatchOutcomes, Upstream, Verification};
 pub(crate) use stages::admit::driver::{VerifierOutput, run as run_admitter};
 pub(crate) use stages::admit::file_growth::FileGrowth;
 pub(crate) use stages::admit::{AdmitterInput, AdmitterStage, Removals, ReorderBuffer, is_banned};
@@ -96,7 +96,9 @@ pub(crate) use stages::queue::{Queue, ReceivedEvent, SubmissionBatch};
 pub(crate) use stages::replicate::{Replication, ResponseTicket};
 pub(crate) use stages::verify::Verifiers;
 pub(crate) use throttle::collector_pacer::CollectorPacer;
-pub(crate) use throttle::daily_quota::DailyQuota;
-pub(crate) use throttle::non_member_quota::{ALREADY_EVICTED, Charge, NonMemberQuota, Permanence};
+pub(crate) use throttle::daily_quota::{
+    BudgetSetup, DailyQuota, Established, StoreBudget, recipient,
+};
+pub(crate) use throttle::non_member_quota::{Charge, NonMemberQuota, Permanence};
 pub(crate) use throttle::retention_brake::{RetentionBrake, ThrottleScope};
 pub(crate) use throttle::store_growth::{GrowthNotifier, growth_step_bytes};

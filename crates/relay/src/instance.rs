@@ -11,12 +11,13 @@ use zeolite_mirror::{HostShare, Settings};
 
 use crate::admin::{Announcer, Enforcer};
 use crate::cluster::{Identity, Node};
-use crate::config::{Config, ExtraSettings};
+use crate::config::Config;
 use crate::data_dir::access;
 use crate::data_dir::relay_key::RelayKey;
-use crate::http::accept::{Tls, accept, listen, listen_for_metrics};
+use crate::http::accept::{Tls, accept, listen};
+use crate::http::metrics_port::{self, DefaultMetricsPort};
 use crate::http::tls::{Certificate, TlsTasks};
-use crate::http::{self, HttpState};
+use crate::http::{self, HttpState, ListenAddrs};
 use crate::ingest::plugin::probe_plugin;
 use crate::limits::{TLS_DESCRIPTORS, UPSTREAM_SOCKETS_MIN};
 use crate::metrics::problems::Condition;
@@ -39,10 +40,7 @@ pub(crate) struct Relay {
 
 impl Relay {
     /// Starts an embedded relay. It is never reloaded, so mirrors and TLS share its runtime.
-    pub(crate) fn start(
-        config: Config,
-        extra: &ExtraSettings,
-    ) -> anyhow::Result<(SocketAddr, Core)> {
+    pub(crate) fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
         let listener = listen(config.listen)?;
         let addr = listener.local_addr().context("cannot get the listen address")?;
         let certificate = Certificate::load(&config.tls)?;
@@ -55,8 +53,15 @@ impl Relay {
             core.config().mirror.iter().map(|settings| mirrors::start(core, settings)).collect()
         };
         let inherited = InheritedState::default();
-        let mut relay =
-            Self::open(config, extra, identity, &listener, &mut None, inherited, start_mirrors)?;
+        let mut relay = Self::open(
+            config,
+            identity,
+            &listener,
+            DefaultMetricsPort::None,
+            &mut None,
+            inherited,
+            start_mirrors,
+        )?;
         let tasks = TlsTasks::new(relay.core.runtime().handle());
         relay.serve(Vec::new(), certificate.map(|certificate| Tls { certificate, tasks }));
         Ok((addr, relay.core))
@@ -69,9 +74,9 @@ impl Relay {
     /// back.
     pub(crate) fn open(
         mut config: Config,
-        extra: &ExtraSettings,
         identity: Option<Identity>,
         listener: &std::net::TcpListener,
+        metrics_default: DefaultMetricsPort,
         store: &mut Option<OpenStore>,
         inherited: InheritedState,
         prepare_mirrors: impl FnOnce(&Core, Option<HostShare>) -> anyhow::Result<Vec<MirrorStatus>>,
@@ -79,8 +84,8 @@ impl Relay {
         let connections_max = reserve_descriptors(&mut config);
         config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
         let role = Role::Relay { connections_max };
-        let mut core = Core::open(&config, extra, role, store.take(), inherited)?;
-        match Self::open_http(config, identity, listener, &core, prepare_mirrors) {
+        let mut core = Core::open(&config, role, store.take(), inherited)?;
+        match Self::open_http(config, identity, listener, metrics_default, &core, prepare_mirrors) {
             Ok((http, listener)) => {
                 // Do this last, so that a failed start leaves the saved restrictions unchanged.
                 save_and_report_access(&core);
@@ -97,17 +102,16 @@ impl Relay {
         config: Config,
         identity: Option<Identity>,
         listener: &std::net::TcpListener,
+        metrics_default: DefaultMetricsPort,
         core: &Core,
         prepare_mirrors: impl FnOnce(&Core, Option<HostShare>) -> anyhow::Result<Vec<MirrorStatus>>,
     ) -> anyhow::Result<(Arc<HttpState>, TcpListener)> {
         let listener =
             core.runtime().block_on(async { TcpListener::from_std(listener.try_clone()?) })?;
         let addr = listener.local_addr().context("cannot get the listen address")?;
-        let metrics_listener = config
-            .metrics
-            .listen
-            .map(|addr| listen_for_metrics(addr, core.runtime()))
-            .transpose()?;
+        let metrics_listener = metrics_port::open(&config, addr, metrics_default, core.runtime())?;
+        let metrics = metrics_listener.as_ref().map(TcpListener::local_addr).transpose()?;
+        let addrs = ListenAddrs { clients: addr, metrics };
         let cluster_secret = identity.as_ref().map(|identity| Arc::clone(&identity.secret));
         let key = Arc::new(RelayKey::open(&config, cluster_secret)?);
         // These two steps modify files and remove banned events, so run them only after binding.
@@ -123,9 +127,11 @@ impl Relay {
             core.spawn(watch_members(Arc::clone(core.app())));
         }
         let announcer = Announcer::start(&config, core, key, node.clone());
-        let http = HttpState::new(config, addr, core, mirrors, enforcer, announcer, node);
-        if let Some(listener) = metrics_listener {
-            tracing::info!("metrics on http://{}/metrics", listener.local_addr()?);
+        let http = HttpState::new(config, addrs, core, mirrors, enforcer, announcer, node);
+        if let Some((listener, addr)) = metrics_listener.zip(metrics) {
+            if metrics_default != (DefaultMetricsPort::Loopback { previous: Some(addr) }) {
+                tracing::info!("metrics on {}", metrics_port::url(addr));
+            }
             core.spawn(http.monitor.clone().serve(listener));
         }
         Ok((Arc::new(http), listener))
@@ -171,6 +177,8 @@ fn save_and_report_access(core: &Core) {
     problems.set(Condition::MessagesPublic, access::public_messages_warning(config));
     let uploads = config.mirror.iter().filter_map(|mirror| mirrors::upload_warning(config, mirror));
     problems.set(Condition::PrivateEventsUploaded, uploads);
+    let held = config.mirror.iter().filter_map(|mirror| mirrors::held_back_warning(config, mirror));
+    problems.set(Condition::PrivateEventsHeldBack, held);
 }
 
 /// Raises the open file limit, caps the collectors' sockets to fit, and returns the client limit.

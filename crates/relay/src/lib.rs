@@ -21,15 +21,13 @@
 //! `Monitor` or a `MirroredStore`, so drop these before you stop the relay. `stop` waits up to two
 //! seconds for the last three to be dropped.
 //!
-//! Use [`Core::store`] to read events, and a WebSocket client to publish them. If [`Core::failed`]
+//! Use [`Core::store`] to read events, and [`Core::publish`] to publish them. If [`Core::failed`]
 //! is cancelled, a thread has panicked or the disk has failed: stop the relay and start a new one.
 //!
 //! The fields of `Config` correspond to the settings: for example, `store.archive` is
 //! `config.store.archive`. Values that you assign directly are not range-checked. `config::load`
 //! reads a configuration file and the `ZEOLITE_` environment variables, and validates them just as
 //! the binary does. Unlike `Config::default()`, it also scales the memory limits to the machine.
-//! Newer settings, such as `auth.republish`, are in [`ExtraSettings`]. `config::load` returns them
-//! as `extra`, for [`start_with`].
 //!
 //! The relay has its own threads and its own runtime. You can call `start` and `stop`, or drop the
 //! relay, inside `#[tokio::main]` and `#[tokio::test]` with either runtime flavour, but all three
@@ -41,7 +39,8 @@
 //!
 //! One process can run several relays, each with its own port and store. A relay does not install a
 //! signal handler, logger or metrics recorder. It logs to your `tracing` subscriber, so the `log`,
-//! `log_file` and `log_format` settings have no effect. It does have these process-wide effects:
+//! `log_file` and `log_format` settings have no effect. It opens a metrics port only if
+//! `metrics.listen` is set. It does have these process-wide effects:
 //!
 //! | effect | when |
 //! |---|---|
@@ -59,34 +58,33 @@
 //! `query.rs` follows a request from `REQ` to `CLOSE`. `docs/architecture.md` has the whole map.
 
 mod admin;
+#[doc(hidden)]
+pub mod cli;
 mod client;
 mod cluster;
 pub mod config;
 mod conn;
-pub mod data_dir;
+mod data_dir;
 mod http;
 mod ingest;
 mod instance;
-pub mod jobs;
 mod limits;
 mod live;
-pub mod metrics;
+mod metrics;
 pub mod mirrors;
 mod query;
 pub mod server;
 pub mod service;
-pub mod system;
-pub mod upkeep;
+mod system;
+mod upkeep;
 
 use std::net::SocketAddr;
 
-use crate::config::{Config, ExtraSettings};
+use crate::config::Config;
 pub use crate::http::Monitor;
-pub use crate::ingest::EventGate;
 use crate::instance::Relay;
 use crate::server::Core;
 use crate::server::supervisor::{in_background, outside_runtime};
-pub use crate::service::signals::ignore_hangups;
 
 /// Opens the store, starts every thread and listens. Port 0 selects any free port. Returns the
 /// listen address and the relay, which runs until it is stopped or dropped.
@@ -97,19 +95,10 @@ pub use crate::service::signals::ignore_hangups;
 /// # Errors
 ///
 /// Fails if the address or the store is in use, if a file or plugin that `config` names cannot be
-/// used, or if `config` would [publish a private store](data_dir::is_exposure). Nothing is left
+/// used, or if `config` would publish a private store. Nothing is left
 /// running after an error.
 pub fn start(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
-    start_with(config, ExtraSettings::default())
-}
-
-/// Like [`start`], with the settings that `Config` has no field for.
-///
-/// # Errors
-///
-/// As for [`start`].
-pub fn start_with(config: Config, extra: ExtraSettings) -> anyhow::Result<(SocketAddr, Core)> {
-    outside_runtime(|| Relay::start(config, &extra))
+    outside_runtime(|| Relay::start(config))
 }
 
 /// Starts a relay as [`start`] does, while the caller's tokio runtime continues its other tasks. If the
@@ -119,17 +108,5 @@ pub fn start_with(config: Config, extra: ExtraSettings) -> anyhow::Result<(Socke
 ///
 /// As for [`start`].
 pub async fn start_async(config: Config) -> anyhow::Result<(SocketAddr, Core)> {
-    start_async_with(config, ExtraSettings::default()).await
-}
-
-/// Like [`start_async`], with the settings that `Config` has no field for.
-///
-/// # Errors
-///
-/// As for [`start`].
-pub async fn start_async_with(
-    config: Config,
-    extra: ExtraSettings,
-) -> anyhow::Result<(SocketAddr, Core)> {
-    in_background(|| start_with(config, extra)).await?
+    in_background(|| start(config)).await?
 }

@@ -522,23 +522,7 @@ pub(crate) const CONTROL_STALL_TIMEOUT: Duration = Duration::from_millis(500);
 
 // Retention and time.
 
-/// How far non-members may exceed their quota while eviction catches up. This is twice one
-/// connection's in-flight limit.
-pub(crate) const NON_MEMBER_OVERDRAFT_BYTES: u64 = 32 << 20;
-
-/// Eviction frees 1/16 of the non-member quota at a time, since each pass looks up the whole list.
-pub(crate) const NON_MEMBER_HEADROOM_DIVISOR: u64 = 16;
-
-/// Events that are never evicted may use half of the non-member quota.
-pub(crate) const NON_MEMBER_PERMANENT_DIVISOR: u64 = 2;
-
-/// Evicted non-member events whose ids are remembered, at 16 bytes each in two tables: 4.5 MB.
-pub(crate) const NON_MEMBER_EVICTED_IDS_MAX: usize = 2 * 114_688;
-
-/// Mirrored non-member events younger than this many seconds ignore the eviction watermark.
-pub(crate) const NON_MEMBER_WATERMARK_GRACE_S: u64 = 3_600;
-
-/// How often expired and deleted events are released from a non-member quota that isn't full.
+/// How often expired and deleted events are released from a non-member quota with ample space.
 pub(crate) const NON_MEMBER_SWEEP_PERIOD: Duration = Duration::from_secs(3_600);
 
 /// How many of an author's newest events are searched for evidence of former membership.

@@ -179,12 +179,17 @@ series! {
     events_bytes_max: Gauge = "zeolite_events_bytes_max",
     /// Size of the events evicted to stay within `store.events_bytes_max`
     evicted_bytes: Counter = "zeolite_evicted_bytes_total",
+    /// What is left of the write budget, which holds 3/8 of `store.events_bytes_max`. Its last
+    /// quarter is rationed
+    write_budget_bytes: Gauge = "zeolite_write_budget_bytes",
+    /// Events that the write budget has rejected
+    write_budget_rejected: Counter = "zeolite_write_budget_rejected_total",
     /// Size of the events stored by non-members, limited by `policy.stranger_events_bytes_max`
     stranger_bytes: Gauge = "zeolite_stranger_bytes",
     /// Replaced and deleted events in the archive
     archived_events: Gauge = "zeolite_archived_events",
     /// Events removed by retention. Label `rule`: the rule's position in the configuration file
-    /// (starting at 1), `size` (the size limit), `archive`, or `strangers` (the non-member quota)
+    /// (starting at 1), `size` (the size limit), `archive`, or `strangers` (`admin freenonmemberquota`)
     retention_removed: LabelledMetric = "zeolite_retention_removed_total",
     /// Memory private to this process. Use this value for monitoring and for sizing a machine or
     /// container
@@ -467,9 +472,6 @@ impl Metrics {
                 [("condition", condition.name()), ("severity", condition.severity().name())];
             self.gauge(&self.problem, &labels).set(f64::from(self.problems.is_raised(condition)));
         }
-        // This condition is a warning, but its `error` series was released and so must remain.
-        let released = [("condition", Condition::HistoryShrinking.name()), ("severity", "error")];
-        self.gauge(&self.problem, &released).set(0.0);
         // Counters are integers, so CPU time is stored in a gauge and relabelled as a counter.
         self.recorder.handle().render().replace("_total gauge\n", "_total counter\n")
     }

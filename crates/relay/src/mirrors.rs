@@ -2,25 +2,30 @@
 
 mod collector_metrics;
 mod core_link;
+pub(crate) mod job;
+mod publish;
 mod set;
 mod setup;
 mod status;
 mod store;
 pub(crate) mod summary;
 mod upload_feed;
+pub(crate) mod upload_view;
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use tokio_util::sync::CancellationToken;
-use zeolite_mirror::{Mirror, Pool, Settings, Target};
+use zeolite_mirror::{Direction, Inboxes, Mirror, Pool, Settings, Target};
 use zeolite_proto::Filter;
 
+pub(crate) use job::{Job, JobRequest, JobResult};
 pub(crate) use set::MirrorSet;
 pub(crate) use setup::MirrorSetup;
 pub use status::MirrorStatus;
 pub(crate) use status::{is_connected, is_live};
 pub use store::MirroredStore;
+pub(crate) use upload_view::{UploadView, held_back_warning};
 
 use self::setup::{Dialer, probe_plugins};
 use crate::config::Config;
@@ -67,14 +72,12 @@ pub fn mirror_into<S>(
     Ok(Dialer::load(&settings, ca)?.into_mirror(settings, target))
 }
 
-/// Returns a warning if this mirror uploads events from a members-only relay.
+/// Returns a warning if this mirror restores events from a members-only relay.
 pub fn upload_warning(config: &Config, mirror: &Settings) -> Option<String> {
     if !config.auth.members_only || mirror.dry_run {
         return None;
     }
-    let what = if mirror.dir.is_up() {
-        "sends its events to other relays, including events that members published only here"
-    } else if mirror.restore_anyway.sends_unconfirmed() {
+    let what = if mirror.restore_anyway.sends_unconfirmed() {
         "sends its people's events to their write relays, including events that members published \
          only here"
     } else if mirror.restore {
@@ -86,16 +89,26 @@ pub fn upload_warning(config: &Config, mirror: &Settings) -> Option<String> {
 }
 
 /// Returns a warning if the initial sync of the core's mirrors did not fit in its store.
-#[doc(hidden)]
 pub fn size_limit_warning(core: &Core) -> Option<String> {
     core.app().initial_syncs.warning()
 }
 
 /// A canonical string of what a mirror syncs. Omits `since` and `until`, which may be relative.
+/// Its hash is saved, and compared between cluster nodes, so the spellings must not change.
 pub(crate) fn describe(table: &Settings) -> String {
     let Settings { dir, follows, inboxes, restore, allow_private, live_only, .. } = table;
+    let dir = match dir {
+        Direction::Down => "Down",
+        Direction::Up => "Up",
+        Direction::Both => "Both",
+    };
+    let inboxes = match inboxes {
+        Inboxes::All => "All",
+        Inboxes::People => "People",
+        _ => "None",
+    };
     let mut parts =
-        vec![format!("{dir:?} {follows} {inboxes:?} {restore} {allow_private} {live_only}")];
+        vec![format!("{dir} {follows} {inboxes} {restore} {allow_private} {live_only}")];
     parts.extend(table.upstreams().iter().map(|address| address.url().to_owned()));
     parts.extend(table.people.iter().map(ToString::to_string));
     for filter in table.all_filters().iter() {

@@ -32,7 +32,7 @@ use zeolite_store::{Admitter, Committer, Store};
 pub use self::state::AppState;
 use self::supervisor::{in_background, outside_runtime};
 use self::threads::Threads;
-use crate::config::{Config, ExtraSettings, RulesDigest, host_limits};
+use crate::config::{Config, RulesDigest, host_limits};
 use crate::conn::recent_activity::RecentClients;
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::{self, access};
@@ -147,34 +147,15 @@ pub struct Core {
 }
 
 impl Core {
-    /// Calls [`Core::start_as`] with [`Role::Mirror`] if `connections_max` is 0, or else as a
-    /// relay.
-    pub fn start(config: &Config, connections_max: usize) -> anyhow::Result<Self> {
-        let role = match connections_max {
-            0 => Role::Mirror,
-            _ => Role::Relay { connections_max },
-        };
-        Self::start_as(config, role)
-    }
-
     /// Opens the store and starts every thread. Unlike [`start`](crate::start), it does not listen.
     ///
     /// # Errors
     ///
     /// Fails if the store cannot be opened, or the write policy plugin cannot be started.
-    pub fn start_as(config: &Config, role: Role) -> anyhow::Result<Self> {
-        Self::start_with(config, &ExtraSettings::default(), role)
-    }
-
-    /// Like [`Core::start_as`], with the settings that `Config` has no field for.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Core::start_as`].
-    pub fn start_with(config: &Config, extra: &ExtraSettings, role: Role) -> anyhow::Result<Self> {
+    pub fn start(config: &Config, role: Role) -> anyhow::Result<Self> {
         outside_runtime(|| {
             probe_plugin(&config.policy)?;
-            let core = Self::open(config, extra, role, None, InheritedState::default())?;
+            let core = Self::open(config, role, None, InheritedState::default())?;
             access::remember_access(config, core.store())?;
             core.start_jobs();
             Ok(core)
@@ -185,7 +166,6 @@ impl Core {
     /// store.
     pub(crate) fn open(
         config: &Config,
-        extra: &ExtraSettings,
         role: Role,
         store: Option<OpenStore>,
         inherited: InheritedState,
@@ -206,7 +186,7 @@ impl Core {
         let runtime = supervisor::runtime("socket", config.server.worker_threads);
         let runtime = runtime.context("start the runtime")?;
         let stopping = CancellationToken::new();
-        let threads = threads::start(config, extra, role, opened, &inherited, &stopping)?;
+        let threads = threads::start(config, role, opened, &inherited, &stopping)?;
         let failed = threads.failed();
         let timer = timers::every_second(&threads);
         let problem_watch =
@@ -215,7 +195,7 @@ impl Core {
             running: Some((runtime, threads)),
             role,
             config: Arc::new(config.clone()),
-            rules_digest: Arc::new(config.rules_digest(extra)),
+            rules_digest: Arc::new(config.rules_digest()),
             // The threads have their own copy.
             inherited: InheritedState { ephemeral_cache: None, ..inherited },
             mirrors: TaskTracker::new(),

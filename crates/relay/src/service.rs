@@ -9,15 +9,16 @@
 
 mod commands;
 mod config_file;
-pub mod control;
+pub(crate) mod control;
 mod handover;
 mod ipc;
-#[doc(hidden)]
-pub mod mirror_process;
+pub(crate) mod job;
+pub(crate) mod mirror_process;
 mod setup;
 pub(crate) mod signals;
 mod start_lock;
-mod temporary;
+pub(crate) mod store_loan;
+pub(crate) mod temporary;
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::net::UnixListener;
@@ -40,17 +41,17 @@ use self::handover::{Handover, Predecessor, Successor};
 use self::setup::{Setup, check_state_files, check_store_file};
 use self::signals::stop_on_signal;
 use self::start_lock::StartLock;
-pub use self::temporary::serve_temporarily;
 use self::temporary::{Lifetime, Temporary};
 use crate::config::{Config, Resolved};
 use crate::data_dir::crash_marker::CrashMarker;
 use crate::data_dir::{access, store_options};
-use crate::http::accept::{Tls, listen, listen_for_metrics};
+use crate::http::accept::{Tls, listen};
+use crate::http::metrics_port::{self, DefaultMetricsPort};
 use crate::http::tls::TlsTasks;
 use crate::instance::Relay;
 use crate::limits::{REOPEN_ATTEMPTS, REOPEN_RETRY_DELAY};
 use crate::metrics::problems::Condition;
-use crate::mirrors::MirrorSet;
+use crate::mirrors::{JobRequest, MirrorSet};
 use crate::server::suspend::SuspendedConn;
 use crate::server::{Core, InheritedState, OpenStore, supervisor};
 use crate::system::log::Log;
@@ -70,7 +71,7 @@ pub type Loader<'a> = &'a dyn Fn() -> anyhow::Result<Resolved>;
 /// # Errors
 ///
 /// Fails if the store or listen address cannot be opened, or if a relay thread panics. After a
-/// crash it checks the store first, and fails if it [is corrupt](crate::data_dir::is_damage).
+/// crash it checks the store first, and fails if it is corrupt.
 pub fn serve(resolved: Resolved, load: Loader<'_>) -> anyhow::Result<()> {
     if Handle::try_current().is_err() {
         return serve_on_this_thread(resolved, load);
@@ -112,6 +113,8 @@ struct Service<'a> {
     load: Loader<'a>,
     listener: TcpListener,
     addr: SocketAddr,
+    /// Where the metrics were last served.
+    metrics_addr: Option<SocketAddr>,
     /// The control socket. `None` if the store's file system doesn't support Unix sockets.
     control: Option<UnixListener>,
     commands: ControlServer,
@@ -157,6 +160,7 @@ impl<'a> Service<'a> {
             .then(|| systemd::StartTimeoutExtender::begin(&runtime));
         // Skip the check during an upgrade: the store is in use, and clients would have to wait.
         if predecessor.is_none() {
+            store_loan::await_return(&resolved.config.db);
             crash_marker.check_store()?;
         }
         let mut setup = Setup::load(resolved, &runtime)?;
@@ -164,10 +168,11 @@ impl<'a> Service<'a> {
             Some(Temporary { stop, listener }) => (Lifetime::Temporary, stop, Some(listener)),
             None => (Lifetime::Permanent, CancellationToken::new(), None),
         };
-        let Handover { listener, control, connections } = match &mut predecessor {
+        let Handover { listener, metrics_addr, control, connections } = match &mut predecessor {
             Some(predecessor) => predecessor.take_over(&mut setup)?,
             None => Handover {
                 listener: bound.map_or_else(|| listen(setup.config().listen), Ok)?,
+                metrics_addr: None,
                 control: None,
                 connections: Vec::new(),
             },
@@ -177,6 +182,7 @@ impl<'a> Service<'a> {
             relay: None,
             successor: None,
             addr: listener.local_addr().context("cannot get the listen address")?,
+            metrics_addr,
             inherited: InheritedState::default(),
             crash_marker,
             lifetime,
@@ -231,9 +237,9 @@ impl<'a> Service<'a> {
         let prepare_mirrors = |core: &Core, share| self.mirrors.update(core, &setup.mirrors, share);
         Relay::open(
             config,
-            &setup.resolved.extra,
             setup.identity.clone(),
             &self.listener,
+            DefaultMetricsPort::Loopback { previous: self.metrics_addr },
             store,
             inherited,
             prepare_mirrors,
@@ -266,6 +272,7 @@ impl<'a> Service<'a> {
         self.mirrors.resume(&relay.core);
         self.inherited.policy = Some(Arc::clone(&relay.core.app().policy));
         self.inherited.ephemeral_cache.clone_from(&relay.core.app().ephemeral_cache);
+        self.metrics_addr = relay.http.addrs.metrics;
         self.relay = Some(relay);
     }
 
@@ -330,6 +337,7 @@ impl<'a> Service<'a> {
                 }
                 Input::Hangup if self.lifetime == Lifetime::Temporary => self.stop.cancel(),
                 Input::Hangup => _ = self.run_and_log("reload", Self::reload),
+                Input::Command(caller, Ok(Request::Mirror(job))) => self.start_job(&job, caller),
                 Input::Command(caller, request) => {
                     let answer = request.and_then(|request| self.handle_request(request));
                     self.runtime.block_on(caller.respond(answer, &self.stop));
@@ -337,6 +345,17 @@ impl<'a> Service<'a> {
             }
         }
         self.linger_after_upgrade()
+    }
+
+    fn start_job(&mut self, request: &JobRequest, caller: ControlClient) {
+        let Some(relay) = &self.relay else { return };
+        match self.mirrors.prepare_job(&relay.core, request) {
+            Ok(prepared) => {
+                let Ok(socket) = caller.into_std() else { return };
+                self.mirrors.start_job(prepared, |job| job::serve(job, socket));
+            }
+            Err(error) => self.runtime.block_on(caller.respond(Err(error), &self.stop)),
+        }
     }
 
     fn handle_request(&mut self, request: Request) -> anyhow::Result<serde_json::Value> {
@@ -353,12 +372,14 @@ impl<'a> Service<'a> {
             Request::Delete { seqs, archived, filters } => {
                 json!(relay.http.admin.delete(seqs, &archived, filters.as_deref())?)
             }
+            Request::Mirror(_) => bail!("a mirror job has no single response"),
         })
     }
 
     fn status(&self, relay: &Relay) -> RelayStatus {
         self.report_unused_file(relay);
-        let mut status = relay.http.status(relay.core.app(), self.addr);
+        let mut status = relay.http.status(relay.core.app());
+        status.mirrors.extend(self.mirrors.job_summaries());
         status.policy_refusals = relay.core.inherited().policy_refusals.list();
         if self.lifetime == Lifetime::Permanent && self.setup.resolved.is_from_file() {
             let checked = (self.load)().and_then(|file| {
@@ -411,9 +432,9 @@ impl<'a> Service<'a> {
         check_state_files(config)?;
         // Test-bind the new metrics address, unless the running relay holds that port.
         if let Some(addr) = config.metrics.listen
-            && old.metrics.listen.is_none_or(|old| old.port() != addr.port())
+            && self.metrics_addr.is_none_or(|old| old.port() != addr.port())
         {
-            listen_for_metrics(addr, &self.runtime)?;
+            metrics_port::listen(addr, &self.runtime)?;
         }
         check_store_file(&config.db)?;
         // Check the log file last, because doing so creates it.
@@ -456,7 +477,9 @@ impl<'a> Service<'a> {
         let (connections, store, start) = self.suspend()?;
         drop(store);
         let (config, control) = (self.setup.config(), self.control.as_ref());
-        if let Err(error) = successor.hand_over(config, &self.listener, control, &connections) {
+        let handed =
+            successor.hand_over(config, &self.listener, self.metrics_addr, control, &connections);
+        if let Err(error) = handed {
             // Kill the new process, so that it releases the store.
             let error = successor.abort(error);
             return Err(self.roll_back(connections, None, error));

@@ -1,19 +1,20 @@
 //! Access to the operating system: clock, log, open files, random bytes.
 
-pub mod clock;
-pub mod crash;
+pub(crate) mod clock;
+pub(crate) mod crash;
 pub(crate) mod descriptors;
-pub mod escape;
-#[doc(hidden)]
-pub mod identity;
-pub mod log;
+pub(crate) mod escape;
+pub(crate) mod identity;
+pub(crate) mod log;
 pub(crate) mod memory;
-pub mod permissions;
-#[doc(hidden)]
-pub mod signature;
+pub(crate) mod permissions;
+pub(crate) mod signature;
 pub(crate) mod stage;
 pub(crate) mod systemd;
 mod thread_pools;
+
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 
 pub use self::descriptors::make_room_for_upstreams;
 pub use self::memory::tune_allocator_for_pools;
@@ -69,8 +70,5 @@ fn request_long_time_slice(nice: i32) {
 
 /// The number of major page faults in this process. `None` on systems without `/proc`.
 pub(crate) fn major_faults() -> Option<u64> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // `majflt` is field 12. Skip past field 2, the process name, which may contain spaces.
-    let (_, from_field_3) = stat.rsplit_once(") ")?;
-    from_field_3.split(' ').nth(12 - 3)?.parse().ok()
+    Some(Stat::from_file("/proc/self/stat").ok()?.majflt)
 }

@@ -17,6 +17,8 @@ pub(super) enum Action<'a> {
     UnallowEvent(EventId),
     AllowKind(Kind),
     DisallowKind(Kind),
+    UnallowKind(Kind),
+    UndisallowKind(Kind),
     Block(Network),
     Unblock(Network),
     ChangeName,
@@ -51,6 +53,8 @@ impl<'a> Action<'a> {
             "unallowevent" => Self::UnallowEvent(event()?),
             "allowkind" => Self::AllowKind(kind()?),
             "disallowkind" => Self::DisallowKind(kind()?),
+            "unallowkind" => Self::UnallowKind(kind()?),
+            "undisallowkind" => Self::UndisallowKind(kind()?),
             "blockip" => Self::Block(range()?),
             "unblockip" => Self::Unblock(range()?),
             "changerelayname" => Self::ChangeName,
@@ -79,6 +83,8 @@ impl<'a> Action<'a> {
                 | Self::UnallowEvent(_)
                 | Self::AllowKind(_)
                 | Self::DisallowKind(_)
+                | Self::UnallowKind(_)
+                | Self::UndisallowKind(_)
                 | Self::Block(_)
                 | Self::Unblock(_)
         )

@@ -176,7 +176,7 @@ impl Announcer {
         // Do this before updating the member list: the old list shows who was already announced.
         if self.rules.lists_all_members && state.notices.is_none() {
             let mut notices = Notices::load(&self.app.store, author)?;
-            if policy.floor.is_some() {
+            if policy.watermark.is_some() {
                 let listed = StoredLists::read(&self.app.store, author)?;
                 notices.presume_added(listed.members().filter(|key| policy.is_member(key)));
             }

@@ -56,12 +56,16 @@ impl Admin {
             self.accept(caller, method, &entries)?;
         let events = has_bans(&only_these).then(|| count_banned(&self.store, &only_these));
         let ranges: Vec<_> = only_these.blocked_networks().collect();
-        Ok(json!({
+        let mut effects = json!({
             "accepted": actions.len(),
             "rejected": rejected,
             "events": events.unwrap_or(Ok(0)).map_err(|error| error.to_string())?,
             "connections": connections_in(&self.app, &ranges).len(),
-        }))
+        });
+        if let codes @ 1.. = self.count_closures(&actions) {
+            effects["invitations"] = codes.into();
+        }
+        Ok(effects)
     }
 
     fn accept<'a>(

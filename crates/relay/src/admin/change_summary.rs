@@ -4,6 +4,7 @@
 //! something else, such as the configuration, overrides it. The decision is still saved in that
 //! case, and takes effect once the override is gone.
 
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
@@ -63,6 +64,12 @@ pub(super) fn summarise(action: Action<'_>, before: &PriorState, after: &Policy)
         Action::UnallowEvent(id) => Ok(describe_unallowed_event(id, old)),
         Action::AllowKind(kind) => describe_allowed_kind(kind, old, after),
         Action::DisallowKind(kind) => describe_disallowed_kind(kind, old),
+        Action::UnallowKind(kind) => {
+            Ok(describe_unlisted_kind(kind, "allowed", &old.allowed_kinds, after))
+        }
+        Action::UndisallowKind(kind) => {
+            Ok(describe_unlisted_kind(kind, "disallowed", &old.disallowed_kinds, after))
+        }
         Action::Block(range) => Ok(describe_blocked(range, old)),
         Action::Unblock(range) => describe_unblocked(range, old, new),
         Action::ChangeName => Ok(describe_changed_text("name", &old.relay_name, &new.relay_name)),
@@ -95,6 +102,20 @@ pub(super) fn summarise(action: Action<'_>, before: &PriorState, after: &Policy)
             Ok(format!("{NOTHING_CHANGED}: the key did not have this role"))
         }
     }
+}
+
+/// Adds that a removal or ban has closed this many invite codes.
+pub(super) fn with_closed_codes(summary: Summary, codes: usize) -> Summary {
+    let closed = match codes {
+        1 => "the invite code that it joined with is closed".to_owned(),
+        _ => format!("the {codes} invite codes that it joined with are closed"),
+    };
+    let extend = |text: String| {
+        let unchanged = text.split_once(": ").filter(|_| text.starts_with(NOTHING_CHANGED));
+        let done = unchanged.map_or(&*text, |(_, reason)| reason);
+        format!("{done}; {closed}, so anyone still waiting to join needs a new one")
+    };
+    summary.map(extend).map_err(extend)
 }
 
 /// Reports a ban or removal as failed if `auth.privileged_pubkeys` still lets the key read.
@@ -183,8 +204,6 @@ fn describe_unallowed_key(key: PubKey, before: &PriorState, after: &Policy) -> S
     };
     if !after.rules.authors_only && !after.is_denied(&key) {
         text += "; without policy.authors_only it can still write; use banpubkey to prevent that";
-    } else if before.was_invited {
-        text += "; it can join again with an open code, which banpubkey prevents";
     }
     Ok(text)
 }
@@ -265,6 +284,23 @@ fn describe_disallowed_kind(kind: Kind, old: &Moderation) -> Summary {
     } else {
         format!("new events of kind {kind} are rejected, and stored ones stay{exception}")
     })
+}
+
+/// `old` is the list called `name` before the request.
+fn describe_unlisted_kind(kind: Kind, name: &str, old: &BTreeSet<u16>, after: &Policy) -> String {
+    let Policy { rules, moderation, .. } = after;
+    if !old.contains(&kind.0) {
+        return format!("{NOTHING_CHANGED}: kind {kind} was not on the list of {name} kinds");
+    }
+    let is_listed = rules.kinds.contains(&kind) || moderation.allowed_kinds.contains(&kind.0);
+    let effect = if rules.kinds_denied.contains(&kind) {
+        "policy.kinds_denied keeps it out"
+    } else if rules.kinds.is_empty() || is_listed {
+        "events of this kind are accepted"
+    } else {
+        "policy.kinds does not include it, so new events of this kind are rejected"
+    };
+    format!("kind {kind} is off the list of {name} kinds; {effect}")
 }
 
 fn describe_blocked(range: Network, old: &Moderation) -> String {

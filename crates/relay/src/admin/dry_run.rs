@@ -1,6 +1,6 @@
 //! `dryrun METHOD PARAM..`: previews what a request would remove, or why it would be rejected.
 //!
-//! It is a separate method because an older relay would ignore a flag and execute the request.
+//! It is a separate method because another implementation would ignore a flag and execute the request.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use zeolite_store::{ReadError, Store, count};
 
 use super::action::Action;
 use super::enforcer::connections_in;
-use super::{Admin, Caller, error_chain, invite_codes, reject_extra_params};
+use super::{Admin, Caller, error_chain, invite_codes, reject_extra_params, reports};
 use crate::server::AppState;
 use crate::upkeep::removal::reposts::count_reposts;
 
@@ -20,7 +20,8 @@ impl Admin {
     pub(super) fn dry_run(&self, caller: Caller, params: &[Value]) -> Result<Value, String> {
         let (method, params) = params.split_first().unwrap_or((&Value::Null, &[]));
         reject_extra_params(method.as_str().unwrap_or_default(), params)?;
-        if let Some(action) = Action::of(method.as_str().unwrap_or_default(), params) {
+        let action = Action::of(method.as_str().unwrap_or_default(), params);
+        if let Some(action) = action {
             self.check_lockout(action, caller)?;
         }
         match method.as_str() {
@@ -30,14 +31,23 @@ impl Admin {
                 let (_, members) = self.revocation(&guard.ledger, params)?;
                 Ok(json!({ "events": 0, "connections": 0, "members": members }))
             }
+            Some("dismissreports") => {
+                reports::reported_key(params).map(|_| json!({ "events": 0, "connections": 0 }))
+            }
             Some("deleteeventsfrom") => {
                 Ok(self.select_events_from(params).map_err(error_chain)?.describe())
             }
+            Some("freenonmemberquota") => self.preview_freeing_quota().map_err(error_chain),
             Some(method) if invite_codes::METHODS.contains(&method) => {
                 Ok(json!({ "events": 0, "connections": 0 }))
             }
             _ => {
-                count_effects(&self.app, &json!({ "method": method, "params": params }).to_string())
+                let request = json!({ "method": method, "params": params });
+                let mut effects = count_effects(&self.app, &request.to_string())?;
+                if let codes @ 1.. = self.count_closures(action.as_slice()) {
+                    effects["invitations"] = codes.into();
+                }
+                Ok(effects)
             }
         }
     }

@@ -35,6 +35,7 @@ impl Enforcer {
         let events = moderation.banned_events.keys().copied().map(FollowUp::RemoveEvent);
         let authors = moderation.banned_pubkeys.keys().copied().map(FollowUp::RemoveAuthor);
         enforcer.enforce(&events.chain(authors).collect::<Vec<_>>());
+        core.app().policy.close_codes_of_removed_members();
         Ok(enforcer)
     }
 
@@ -113,6 +114,7 @@ impl DecisionSink for Enforcer {
         })?;
         if !follow_ups.is_empty() {
             tracing::info!("applied moderation changes from other nodes");
+            self.app.policy.close_codes_of_removed_members();
         }
         Ok(())
     }

@@ -76,8 +76,9 @@ impl Admin {
             0 => String::new(),
             count => format!(" and {count} spared (a dry run says why)"),
         };
+        let noun = if events.len() == 1 { "event" } else { "events" };
         Ok(Reply::done(format!(
-            "{} events removed{spared}; {}",
+            "{} {noun} removed{spared}; {}",
             events.len(),
             tracking_limits_hint()
         )))

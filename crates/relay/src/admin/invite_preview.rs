@@ -46,7 +46,7 @@ impl Admin {
         let mut name = None;
         let mut scan = Scan::of_everything(&self.store, &[Filter::new().authors([key]).kinds([0])]);
         let scanned = scan.slice(clock::now(), SliceBudget::UNLIMITED, &mut |_, profile| {
-            name = profile_name(&profile.content()).filter(|_| profile.has_signature());
+            name = profile_name(&profile.content()).filter(|_| !profile.is_restricted());
             false
         });
         scanned.ok().and(name)

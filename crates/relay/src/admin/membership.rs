@@ -3,7 +3,7 @@
 //! A change is persisted here and on every reachable node before the client gets a response. Invite
 //! codes never appear in logs or error messages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::action::Action;
 use super::invite_codes::resolve_code;
 use crate::config::{Config, InvitesConfig};
 use crate::data_dir::invitations::LedgerGuard;
-use crate::data_dir::invitations::ledger::{AsString, Change, InviteState, InviteTerms};
+use crate::data_dir::invitations::ledger::{AsString, Change, InviteState, InviteTerms, closures};
 use crate::limits::{INVITE_CODE_CHARS, INVITED_MEMBERS_MAX};
 use crate::system::{clock, random_bytes};
 
@@ -145,7 +145,9 @@ impl Admin {
         {
             return Err(restricted("only the operator of this relay can end your membership"));
         }
-        self.remove_invited_members(&[key]).map_err(save_error)?;
+        let guard = self.app.policy.invitations().lock();
+        let change = guard.ledger.leave(key, clock::now_ms());
+        self.commit(guard, &[change]).map_err(save_error)?;
         if policy.moderation.is_allowed(&key) {
             let request = json!({ "method": "unallowpubkey", "params": [key] });
             self.apply_and_replicate(request.to_string().as_bytes()).map_err(save_error)?;
@@ -199,8 +201,12 @@ impl Admin {
     }
 
     /// Ends invited memberships before admin requests ban or unallow the keys, so that a
-    /// membership doesn't come back if the ban is lifted or lost.
-    pub(super) fn end_invitations_for(&self, actions: &[Action<'_>]) -> io::Result<()> {
+    /// membership doesn't come back if the ban is lifted or lost. Also closes the codes that the
+    /// keys joined with, and returns their number for each key.
+    pub(super) fn end_invitations_for(
+        &self,
+        actions: &[Action<'_>],
+    ) -> io::Result<BTreeMap<PubKey, usize>> {
         let policy = Arc::clone(&self.app.policy.current());
         let moderation = &policy.moderation;
         let ended_member = |action: &Action<'_>| {
@@ -216,15 +222,29 @@ impl Admin {
             };
             is_ended.then_some(key)
         };
-        let keys: Vec<_> = actions.iter().filter_map(ended_member).collect();
-        if keys.is_empty() { Ok(()) } else { self.remove_invited_members(&keys) }
+        let removed = actions.iter().filter_map(removed_key).collect();
+        let now_ms = clock::now_ms();
+        let guard = self.app.policy.invitations().lock();
+        let used = guard.ledger.open_codes_used_by(&removed, now_ms);
+        // Close the codes first, so that no node sees the leave while they are still open.
+        let mut changes = closures(&used);
+        let ended = actions.iter().filter_map(ended_member);
+        changes.extend(ended.map(|key| guard.ledger.leave(key, now_ms)));
+        if !changes.is_empty() {
+            self.commit(guard, &changes)?;
+        }
+        let mut closed = BTreeMap::new();
+        for (key, _) in used {
+            *closed.entry(key).or_default() += 1;
+        }
+        Ok(closed)
     }
 
-    fn remove_invited_members(&self, keys: &[PubKey]) -> io::Result<()> {
+    /// How many invite codes these actions would close.
+    pub(super) fn count_closures(&self, actions: &[Action<'_>]) -> usize {
+        let removed = actions.iter().filter_map(removed_key).collect();
         let guard = self.app.policy.invitations().lock();
-        let leave = |key: &PubKey| guard.ledger.leave(*key, clock::now_ms());
-        let changes: Vec<_> = keys.iter().map(leave).collect();
-        self.commit(guard, &changes)
+        closures(&guard.ledger.open_codes_used_by(&removed, clock::now_ms())).len()
     }
 
     pub(super) fn commit(&self, guard: LedgerGuard<'_>, changes: &[Change]) -> io::Result<()> {
@@ -233,6 +253,14 @@ impl Admin {
             node.replicate_invitations(changes);
         }
         Ok(())
+    }
+}
+
+/// The pubkey that this action removes or bans.
+pub(super) fn removed_key(action: &Action<'_>) -> Option<PubKey> {
+    match action {
+        Action::BanKey(key) | Action::UnallowKey(key) => Some(*key),
+        _ => None,
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use serde::Serialize;
 use serde_json::{Value, json};
-use zeolite_policy::client_group;
+use zeolite_policy::{Moderation, client_group};
 use zeolite_proto::{PubKey, Seq};
 use zeolite_store::{ReadError, Store, event_bytes};
 
@@ -37,8 +37,8 @@ struct ClientUsage {
 }
 
 /// The authors whose events take most space, among the events that arrived last. Gift wraps are
-/// left out, since their authors are one-time keys.
-pub(super) fn top_authors(store: &Store) -> Result<Value, ReadError> {
+/// left out, since their authors are one-time keys. So are banned events that await removal.
+pub(super) fn top_authors(store: &Store, moderation: &Moderation) -> Result<Value, ReadError> {
     let start = Instant::now();
     let mut authors: HashMap<PubKey, AuthorUsage> = HashMap::new();
     let mut newest_first =
@@ -46,8 +46,10 @@ pub(super) fn top_authors(store: &Store) -> Result<Value, ReadError> {
     while newest_first.peek().is_some() && start.elapsed() < USAGE_SCAN_TIMEOUT {
         let snapshot = store.snapshot()?;
         for seq in newest_first.by_ref().take(SCAN_SLICE_EVENTS_MAX) {
-            if let Some(event) =
-                snapshot.get(Seq(seq))?.filter(|event| !event.kind().is_gift_wrap())
+            if let Some(event) = snapshot.get(Seq(seq))?
+                && !event.kind().is_gift_wrap()
+                && !moderation.banned_pubkeys.contains_key(&event.pubkey())
+                && !moderation.banned_events.contains_key(&event.id())
             {
                 let usage = authors.entry(event.pubkey()).or_default();
                 usage.events += 1;

@@ -143,7 +143,10 @@ impl ConnReader<'_> {
     }
 
     async fn ingest(&self, event: ReceivedEvent, policy_version: PolicyVersion) {
-        if self.batch.push(self.app.ingest.accept(self.conn, event, policy_version).await) {
+        if self
+            .batch
+            .push(self.app.ingest.accept(self.conn, event, policy_version, &self.app.store).await)
+        {
             self.app.ingest.submit(self.batch);
         }
     }

@@ -14,7 +14,6 @@ use crate::system::clock;
 
 impl ConnReader<'_> {
     pub(super) fn check_write_policy(&self, event: EventRef<'_>) -> Result<(), Reason> {
-        self.app.extra.check_write(event)?;
         let policy = self.app.policy.current();
         if has_own_key(event.kind()) {
             return self.check_by_sender(&policy, event);
@@ -24,6 +23,12 @@ impl ConnReader<'_> {
                 Prefix::Restricted,
                 "only the relay signs events of this kind",
             ));
+        }
+        let store = &self.app.store;
+        // A relay without URLs stores the request, which may turn out to be meant for it.
+        if store.ignores_request(event) && !store.options().own_urls.is_empty() {
+            let text = "this request to vanish names neither this relay nor ALL_RELAYS";
+            return Err(Reason::blocked(text));
         }
         policy.judge_group_request(event)?;
         check_policy(&policy, &self.app.store, event, clock::steady(), || self.conn.auth.viewer())

@@ -1,7 +1,7 @@
 //! Shards the collectors' upstream hosts across the cluster's nodes.
 //!
 //! Only nodes with identical collector settings take part. Otherwise, hosts assigned to a node
-//! without that `[[mirror]]` table, or running an older release, would never be synced.
+//! without that `[[mirror]]` table would never be synced.
 
 use std::sync::Arc;
 use std::time::Instant;

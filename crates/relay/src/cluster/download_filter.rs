@@ -75,13 +75,13 @@ impl Node {
     async fn select_wanted_ids(&self, peer: &PeerNode, ids: &[EventId]) -> Vec<EventId> {
         let mut ids = ids.to_vec();
         ids.retain(|id| !self.app.policy.evicted.read().contains(id));
-        self.skip_flood_events(peer, &mut ids).await;
         let policy = Policy::clone(&self.app.policy.current());
-        if ids.is_empty() || (policy.floor.is_none() && policy.rules.retention.rules.is_empty()) {
+        if ids.is_empty() || (policy.watermark.is_none() && policy.rules.retention.rules.is_empty())
+        {
             return ids;
         }
         let request = NodeRequest::Headers(ids.iter().copied().map(AsString).collect());
-        // If the request fails, as with an older release, download everything and check it then.
+        // If the request fails, download everything and check it then.
         let headers: Vec<Option<EventHeader>> =
             self.send_request(peer, request).await.unwrap_or_default();
         let (mut headers, mut parser) = (headers.into_iter(), EventParser::new());

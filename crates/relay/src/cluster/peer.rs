@@ -166,10 +166,8 @@ impl PeerNode {
 
     /// Fails, and stops mirroring the peer, if its read restrictions are stricter than ours.
     fn check_access(&self, node: &Node, response: &StatusResponse) -> anyhow::Result<()> {
-        let source = ReadRestrictions {
-            members_only: response.is_members_only,
-            private_kinds: response.private_kinds.clone(),
-        };
+        let source =
+            ReadRestrictions::of_peer(response.is_members_only, response.private_kinds.clone());
         if let Some(exposure) = node.exposure(&source) {
             *self.access.lock() = PeerAccess::MoreRestricted(exposure.clone());
             node.state.send_modify(|state| state.set_followed(self.index, false));
@@ -231,9 +229,8 @@ impl PeerNode {
         if let Some(key) = relay_key {
             blocking(|| node.relay_key.adopt(&key)).await?;
         }
-        if let Some((end, digest)) = removals {
-            self.pull_removals(node, &mut pulled.removals, end, digest).await?;
-        }
+        let (end, removals_digest) = removals;
+        self.pull_removals(node, &mut pulled.removals, end, removals_digest).await?;
         if digest != pulled.digest && digest != blocking(|| node.digest()).await {
             let mut decisions: Vec<Decision> = Vec::new();
             loop {
@@ -248,25 +245,21 @@ impl PeerNode {
         }
         // If the decisions changed while we paginated, the next poll sees a new digest and retries.
         pulled.digest = digest;
-        if let Some(end) = invitations {
-            let apply = |lines: &[String]| {
-                let changes = lines.iter().filter_map(|line| serde_json::from_str(line).ok());
-                let merged = node.merge_invitations(&changes.collect::<Vec<_>>());
-                merged.context("its invitations cannot be stored here")
-            };
-            self.pull_log(node, NodeRequest::Invitations, &mut pulled.invitations, end, apply)
-                .await?;
-        }
-        if let Some(end) = tombstones {
-            // Apply even tombstones that are already in our log, because the store may have lost
-            // them in a crash or a restore.
-            let apply = |lines: &[String]| {
-                let tombstones: Vec<_> = lines.iter().filter_map(|line| from_line(line)).collect();
-                node.add_tombstones(&tombstones).context("its tombstones cannot be stored here")
-            };
-            self.pull_log(node, NodeRequest::Tombstones, &mut pulled.tombstones, end, apply)
-                .await?;
-        }
+        let apply = |lines: &[String]| {
+            let changes = lines.iter().filter_map(|line| serde_json::from_str(line).ok());
+            let merged = node.merge_invitations(&changes.collect::<Vec<_>>());
+            merged.context("its invitations cannot be stored here")
+        };
+        self.pull_log(node, NodeRequest::Invitations, &mut pulled.invitations, invitations, apply)
+            .await?;
+        // Apply even tombstones that are already in our log, because the store may have lost
+        // them in a crash or a restore.
+        let apply = |lines: &[String]| {
+            let tombstones: Vec<_> = lines.iter().filter_map(|line| from_line(line)).collect();
+            node.add_tombstones(&tombstones).context("its tombstones cannot be stored here")
+        };
+        self.pull_log(node, NodeRequest::Tombstones, &mut pulled.tombstones, tombstones, apply)
+            .await?;
         Ok(status)
     }
 
@@ -402,7 +395,7 @@ impl PeerNode {
     /// peer with a higher size limit may have millions of them.
     fn audit_since(&self, node: &Node) -> Option<Timestamp> {
         let is_routine = node.state.borrow().is_up_to_date(self.index);
-        node.app.policy.current().floor.filter(|_| is_routine)
+        node.app.policy.current().watermark.filter(|_| is_routine)
     }
 
     async fn sync_with_retries(&self, node: &Node, since: Option<Timestamp>) {

@@ -7,15 +7,20 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
+use zeolite_proto::Kind;
 
 use crate::config::Config;
 
 /// A node's read restrictions, which only `auth.make_public` overrides. `auth.required` is
-/// excluded, since anyone can authenticate with a new key.
+/// excluded, since anyone can authenticate with a new key. So are application data and drafts, so
+/// that nodes can start or stop keeping them private one at a time, as in a rolling upgrade.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadRestrictions {
     pub(super) members_only: bool,
     pub(super) private_kinds: BTreeSet<u16>,
+    /// As on a single relay, an empty `auth.private_kinds` deliberately publishes every kind.
+    #[serde(skip)]
+    publishes_every_kind: bool,
 }
 
 /// What this node would expose by copying another node's events.
@@ -27,10 +32,17 @@ pub(super) enum Exposure {
 
 impl ReadRestrictions {
     pub(super) fn of(config: &Config) -> Self {
+        let kinds = &config.auth.private_kinds;
+        let compared = kinds.iter().filter(|kind| !kind.is_author_only());
         Self {
             members_only: config.auth.members_only,
-            private_kinds: config.auth.private_kinds.iter().map(|kind| kind.0).collect(),
+            private_kinds: compared.map(|kind| kind.0).collect(),
+            publishes_every_kind: kinds.is_empty(),
         }
+    }
+
+    pub(super) fn of_peer(members_only: bool, private_kinds: BTreeSet<u16>) -> Self {
+        Self { members_only, private_kinds, publishes_every_kind: false }
     }
 
     /// `None` if these restrictions are at least as strict as those of the events' `source`.
@@ -38,11 +50,12 @@ impl ReadRestrictions {
         if source.members_only && !self.members_only {
             return Some(Exposure::MembersOnly);
         }
-        // As on a single relay, an empty `auth.private_kinds` deliberately publishes every kind.
-        if self.private_kinds.is_empty() {
+        if self.publishes_every_kind {
             return None;
         }
-        let kinds = Vec::from_iter(&source.private_kinds - &self.private_kinds);
+        let mut kinds = Vec::from_iter(&source.private_kinds - &self.private_kinds);
+        // Release 0.2.4 announces these kinds too, if its operator has listed them.
+        kinds.retain(|kind| !Kind(*kind).is_author_only());
         (!kinds.is_empty()).then_some(Exposure::PrivateKinds(kinds))
     }
 }

@@ -15,7 +15,6 @@ use super::Node;
 use super::download_filter::MissingIds;
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::tombstones::{TombstoneLog, is_loggable};
-use crate::ingest::ALREADY_EVICTED;
 use crate::mirrors::MirroredStore;
 use crate::server::Core;
 use crate::system::clock;
@@ -100,12 +99,12 @@ impl Replica {
 }
 
 /// Whether the outcome means that the nodes disagree about the event. Store errors don't count, as
-/// the mirror reports them itself. Nor do eviction and the non-member quota, which are per node.
+/// the mirror reports them itself. Nor does eviction, which is per node.
 fn indicates_divergence(outcome: &Outcome) -> bool {
     match outcome {
         Outcome::Stored | Outcome::Ephemeral | Outcome::Duplicate => false,
         Outcome::Full | Outcome::Failed => false,
-        Outcome::Blocked(reason) => *reason != ALREADY_EVICTED && *reason != MirroredStore::EVICTED,
+        Outcome::Blocked(reason) => *reason != MirroredStore::EVICTED,
         _ => true,
     }
 }

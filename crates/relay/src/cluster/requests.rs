@@ -56,8 +56,6 @@ pub(super) enum NodeRequest {
     MergeInvitations(Vec<Change>),
     /// Fetches the author, kind and `created_at` of each of these events.
     Headers(Vec<AsString<EventId>>),
-    /// Asks which of these events are part of a flood.
-    InFlood(Vec<AsString<EventId>>),
     /// Asks which of these events the node stores without charging the non-member quota.
     Vouch(Vec<AsString<EventId>>),
     /// Fetches a page of the removal log, starting at this position.
@@ -75,30 +73,21 @@ pub(super) enum NodeRequest {
 pub(super) struct StatusResponse {
     pub(super) status: NodeStatus,
     pub(super) digest: String,
-    /// The end of the node's tombstone log. `None` from older releases.
-    #[serde(default)]
-    pub(super) tombstones: Option<LogPosition>,
+    /// The end of the node's tombstone log.
+    pub(super) tombstones: LogPosition,
     /// A hash of the node's collector settings. `None` if it has no collector.
-    #[serde(default)]
     pub(super) collectors: Option<String>,
-    /// The end of the node's invitation log. `None` from older releases.
-    #[serde(default)]
-    pub(super) invitations: Option<LogPosition>,
-    #[serde(default)]
+    /// The end of the node's invitation log.
+    pub(super) invitations: LogPosition,
     pub(super) relay_key: Option<SealedKey>,
     /// Whether the node is healthy and holds the relay's signing key.
-    #[serde(default)]
     pub(super) can_sign: bool,
-    #[serde(default)]
     pub(super) is_members_only: bool,
-    #[serde(default)]
     pub(super) private_kinds: BTreeSet<u16>,
     /// How far the node has read the NATS stream.
-    #[serde(default)]
     pub(super) position: Option<StreamPosition>,
-    /// The end and the digest of the node's removal log. `None` from older releases.
-    #[serde(default)]
-    pub(super) removals: Option<(LogPosition, u64)>,
+    /// The end and the digest of the node's removal log.
+    pub(super) removals: (LogPosition, u64),
 }
 
 /// The error for a peer that responds with 503 because it is at its connection limit.
@@ -191,15 +180,15 @@ impl Node {
                 json!(StatusResponse {
                     status,
                     digest,
-                    tombstones: Some(self.tombstones.file.end()),
+                    tombstones: self.tombstones.file.end(),
                     collectors: self.sharding.collectors.clone(),
-                    invitations: Some(self.app.policy.invitations().log().end()),
+                    invitations: self.app.policy.invitations().log().end(),
                     relay_key: self.relay_key.sealed(),
                     can_sign: self.may_sign() && self.relay_key.get().is_some(),
                     is_members_only: self.restrictions.members_only,
                     private_kinds: self.restrictions.private_kinds.clone(),
                     position,
-                    removals: Some((self.removals.file.end(), self.removals.digest())),
+                    removals: (self.removals.file.end(), self.removals.digest()),
                 })
             }
             NodeRequest::Tombstones(from) => json!(self.tombstones.file.page(from)?),
@@ -217,7 +206,6 @@ impl Node {
             }
             NodeRequest::Vouch(ids) => json!(self.member_events_among(ids)?),
             NodeRequest::Headers(ids) => json!(self.headers(&ids)?),
-            NodeRequest::InFlood(ids) => json!(self.are_in_flood(&ids)?),
             NodeRequest::Merge(decisions) => json!(self.decisions.merge(&decisions)?),
             NodeRequest::Claim { signature, created_at } => {
                 json!(claim(signature, Timestamp(created_at))?)

@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use std::path::Path;
 
-use zeolite_settings::{Setting, Value, text};
+use zeolite_settings::{Setting, Table, Value, text};
 
-use super::{Config, ExtraSettings, Resolved, all_settings};
+use super::{Config, Resolved};
 
 /// Pairs of a setting and the setting that it requires to have any effect. A trailing dot means the
 /// whole table. In addition, each `_burst` setting requires its `_per_s`.
@@ -103,7 +103,7 @@ fn prerequisite_of(key: &str) -> Option<String> {
 
 /// Explicit defaults cause no warning, because the `config` command prints all of them.
 fn is_default(key: &str, value: &Value) -> bool {
-    defaults_with(key, value) == (defaults_for(key), ExtraSettings::default())
+    defaults_with(key, value) == defaults_for(key)
 }
 
 /// Whether an `.enabled` setting is true, or any other setting differs from its default.
@@ -117,14 +117,13 @@ fn is_on(resolved: &Resolved, key: &str) -> bool {
 }
 
 /// Returns the default config with one setting changed, to compare values regardless of spelling.
-fn defaults_with(key: &str, value: &Value) -> (Config, ExtraSettings) {
-    let (mut config, mut extra) = (defaults_for(key), ExtraSettings::default());
-    if let Some(Setting { mut set, .. }) =
-        all_settings(&mut config, &mut extra).into_iter().find(|it| it.key == key)
+fn defaults_with(key: &str, value: &Value) -> Config {
+    let mut config = defaults_for(key);
+    if let Some(Setting { mut set, .. }) = config.settings("").into_iter().find(|it| it.key == key)
     {
         let _was_valid_at_the_load = set(value);
     }
-    (config, extra)
+    config
 }
 
 /// Returns the default config, without `search.kinds` unless that is `key`. Building and comparing

@@ -12,19 +12,21 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 use zeolite_proto::CpuFeature;
 use zeolite_settings::secrets::{HIDDEN, SECRET_KEY, has_secret, hide_possible_secrets};
-use zeolite_settings::{Setting, Value, read};
+use zeolite_settings::{Setting, Table, Value, read};
 
-use super::extra::{ExtraSettings, all_settings};
 use super::ineffective_settings;
-use super::unknown_keys::{RETIRED_SETTINGS, Replacement, hint};
+use super::unknown_keys::hint;
 use super::{Config, Resolved, TABLE_ARRAYS, looks_like_secret_key, usable_memory};
 
 const ENV_PREFIX: &str = "ZEOLITE_";
 
 const FILE_VARIABLE: &str = "ZEOLITE_CONFIG";
 
-/// Enough for half a million keys.
-const FILE_BYTES_MAX: u64 = 32 << 20;
+/// Enough for 100,000 keys. The TOML parser can need 60 times a file's size in memory.
+const FILE_BYTES_MAX: u64 = 8 << 20;
+
+/// Limits the tables and settings in a file. Each setting is looked up among those of all tables.
+const FILE_ENTRIES_MAX: usize = 4_000;
 
 /// The environment variable that marks a process as started by a zero-downtime upgrade.
 pub(crate) const UPGRADE_VARIABLE: &str = "ZEOLITE_UPGRADE";
@@ -76,7 +78,6 @@ pub fn load_without_environment(
 }
 
 /// Reads a configuration file, unless it is too large to be one.
-#[doc(hidden)]
 pub fn file_bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     std::fs::File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
@@ -145,27 +146,12 @@ pub(super) fn resolve(
     let mut config = Config::with_table_arrays(|array| {
         (0..).take_while(|at| sources.contains_key(&format!("{array}.{at}"))).count()
     });
-    let mut extra = ExtraSettings::default();
-    let mut settings = all_settings(&mut config, &mut extra);
+    let mut settings = config.settings("");
     let default = |setting: &Setting<'_>| Some((setting.key.clone(), setting.default.clone()?));
     let mut values: BTreeMap<_, _> = settings.iter().filter_map(default).collect();
     // The keys that were given a value, even a wrong one.
     let mut written = BTreeSet::new();
-    for mut given in given {
-        if let Some((old, successor)) = RETIRED_SETTINGS.iter().find(|(old, _)| given.is_for(old)) {
-            let source = &given.source;
-            match successor {
-                Replacement::Renamed(new) => {
-                    warnings.push(format!("{source}: {old} is now called {new}"));
-                    given.name = (*new).to_owned();
-                }
-                Replacement::None { why } => {
-                    warnings
-                        .push(format!("{source}: {old} has no effect any more: {why}; remove it"));
-                    continue;
-                }
-            }
-        }
+    for given in given {
         let setting = settings.iter_mut().find(|setting| given.is_for(&setting.key));
         written.extend(setting.as_ref().map(|setting| setting.key.clone()));
         let RawSetting { name, value, source } = given;
@@ -196,7 +182,7 @@ pub(super) fn resolve(
             errors.push(format!("{}: {why}", sources[&table]));
         }
     }
-    let mut resolved = Resolved { config, extra, warnings, values, sources, file: None };
+    let mut resolved = Resolved { config, warnings, values, sources, file: None };
     if errors.is_empty() {
         errors = resolved.derive_and_validate();
     }
@@ -258,9 +244,9 @@ fn read_file(
     path: &str,
     text: &str,
 ) -> Result<(Vec<RawSetting>, BTreeMap<String, String>), String> {
-    let source = |offset: usize| {
-        format!("{path}:{}", text[..offset.min(text.len())].matches('\n').count() + 1)
-    };
+    let line_ends: Vec<_> = text.match_indices('\n').map(|(at, _)| at).collect();
+    let source =
+        |offset: usize| format!("{path}:{}", line_ends.partition_point(|end| *end < offset) + 1);
     let root = DeTable::parse(text).map_err(|error| {
         let start = error.span().unwrap_or_default().start;
         let line_start = text.get(..start).and_then(|it| it.rfind('\n')).map_or(0, |at| at + 1);
@@ -291,6 +277,12 @@ fn read_file(
                 value => values.push((start, name.clone(), Spanned::new(start..start, value))),
             }
             lines.insert(name, source(start));
+            if values.len() + lines.len() > FILE_ENTRIES_MAX {
+                return Err(format!(
+                    "{path} has more than {FILE_ENTRIES_MAX} tables and settings; put similar \
+                     upstreams into the `urls` of one [[mirror]], and similar rules into one"
+                ));
+            }
         }
     }
     values.sort_by_key(|(start, ..)| *start);

@@ -145,7 +145,20 @@ settings! { pub struct ServerConfig {
     worker_threads: Option<usize> = "auto", or("auto", integer(1, 1024));
     /// Capacity of the write queue, in events. Publishers have to wait while it is full.
     ingest_events_max: usize = 8192, integer(1, 1_000_000);
+    /// The code that verifies events' signatures: our own, which is faster, or the k256 library.
+    signature_verifier: SignatureVerifier = "builtin", one_of(&[
+        ("builtin", SignatureVerifier::Builtin), ("k256", SignatureVerifier::K256)]);
 } }
+
+/// The values of `server.signature_verifier`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SignatureVerifier {
+    /// The `bip340-batch` crate.
+    Builtin,
+    /// The `k256` crate, one signature at a time.
+    K256,
+}
 
 settings! { pub struct TlsConfig {
     /// TLS certificate chain (PEM), reloaded whenever it changes. If set, `listen` accepts only TLS
@@ -174,7 +187,7 @@ settings! { pub struct StoreConfig {
     /// Memory limit for buffered index entries (the memtable).
     head_bytes_max: usize = "128 MiB", size("1 MiB", "1 TiB");
     /// Size limit for stored events, not counting events that are always kept. When it is exceeded,
-    /// the relay evicts non-members' events and floods first, and then the oldest events.
+    /// the relay evicts non-members' events first, and then the oldest events. Floods are rejected.
     /// Non-members' events go first only while they take up more than a tenth of the limit.
     events_bytes_max: Option<usize> = "any", or("any", size("1 MiB", "64 TiB"));
     /// Keep replaced and deleted events in an archive, which `export --archived` reads.
@@ -322,8 +335,8 @@ settings! { pub struct InvitesConfig {
 } }
 
 settings! { pub struct MetricsConfig {
-    /// Serve /metrics and /health on this separate IP address and port. The main port then stops
-    /// serving /metrics.
+    /// Serve /metrics and /health on this IP address and port. By default a relay on port 7447 uses
+    /// 127.0.0.1:7448, and any other relay a free loopback port.
     listen: Option<SocketAddr>, optional(socket_address("\"127.0.0.1:7448\""));
 } }
 

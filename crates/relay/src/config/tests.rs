@@ -159,21 +159,10 @@ fn only_unknown_cpu_features_cause_a_warning() {
 }
 
 #[test]
-fn old_and_unknown_names_are_accepted_with_a_warning() {
-    let file = format!("[auth]\nkeepers = [\"{KEY}\"]\n[store]\nmapped_bytes_max = \"1 GiB\"");
-    let variables =
-        [("ZEOLITE_AUTH_GATED_KINDS", "4"), ("ZEOLITE_PORT", "tcp://a:1"), ("ZEOLITE_SEED", "7")];
-    let resolved = read_with(&file, &variables).expect("an old configuration");
-    let LoginTerms { private_kinds, privileged_pubkeys, .. } = resolved.config.auth;
-    assert_eq!((private_kinds.len(), privileged_pubkeys.len()), (1, 1));
-    let expected = [
-        "a.toml:2: auth.keepers is now called auth.privileged_pubkeys",
-        "a.toml:4: store.mapped_bytes_max has no effect any more: the operating system decides \
-         what stays in memory; remove it",
-        "flag: auth.gated_kinds is now called auth.private_kinds",
-        "flag: no such setting; it is ignored",
-    ];
-    assert_eq!(resolved.warnings, expected);
+fn unknown_variables_are_accepted_with_a_warning() {
+    let variables = [("ZEOLITE_PORT", "tcp://a:1"), ("ZEOLITE_SEED", "7")];
+    let resolved = read_with("", &variables).expect("a usable configuration");
+    assert_eq!(resolved.warnings, ["flag: no such setting; it is ignored"]);
 }
 
 #[test]
@@ -207,8 +196,7 @@ fn uncommented_example_equals_default_config() {
 #[test]
 fn reference_lists_every_setting() {
     let mut config = Config::with_table_arrays(|_| 1);
-    let mut extra = ExtraSettings::default();
-    let settings = all_settings(&mut config, &mut extra);
+    let settings = config.settings("");
     let row = |setting: &Setting<'_>| {
         let name = setting.key.replace(".0.", ".");
         let default = match &setting.default {
@@ -228,14 +216,25 @@ fn reference_lists_every_setting() {
 
 /// Mirrors save the digest with their sync state, and resync if it changes.
 #[test]
-fn extra_settings_change_the_rules_digest_only_if_they_differ_from_their_defaults() {
-    let digest = |file| {
-        let resolved = read(file);
-        resolved.config.rules_digest(&resolved.extra).digest.to_be_bytes()
-    };
-    let config = read("").config;
-    let released = Sha256::digest(format!("{:?} {:?}", config.rules(), config.limits));
-    assert_eq!(digest(""), released[..16]);
-    assert_eq!(digest("auth.republish = false"), digest(""));
-    assert_ne!(digest("auth.republish = true"), digest(""));
+fn rules_digest_hashes_only_non_default_settings_by_their_keys() {
+    let unchanged = concat!(
+        r#"[["policy",{}],["limits",{}],["kind",[]],["retention",[]],"#,
+        r#"["store.events_bytes_max",null],["store.archive_age_s_max",null],"#,
+        r#"["relay.urls",[]],["auth.republish",false]]"#,
+    );
+    for file in ["", "policy.plugin_fail = 'closed'\nlimits.filters_max = 200\nrelay.name = 'a'"] {
+        assert_eq!(read(file).config.rules_fingerprint(), unchanged, "{file}");
+    }
+    let file = "policy.kinds = [7, 1]\npolicy.plugin_fail = 'open'\nlimits.event_tags_max = 9\n\
+        store.events_bytes_max = '1 GiB'\nrelay.urls = ['wss://a.example']\nauth.republish = true\n\
+        [[kind]]\nkind = 1\ntags_max = 2\n[[retention]]\nkinds = ['1-7']\nage_s_max = '1d'";
+    let changed = concat!(
+        r#"[["policy",{"kinds":[1,7],"plugin_fail":"open"}],["limits",{"event_tags_max":9}],"#,
+        r#"["kind",[{"kind":1,"tags_max":2}]],["retention",[{"age_s_max":86400,"kinds":["1-7"]}]],"#,
+        r#"["store.events_bytes_max",1073741824],["store.archive_age_s_max",null],"#,
+        r#"["relay.urls",["wss://a.example"]],["auth.republish",true]]"#,
+    );
+    assert_eq!(read(file).config.rules_fingerprint(), changed);
+    assert_eq!(read("").config.rules_digest().digest, 0xe5f9abcf_bf56637e_735828e7_9678c5a7);
+    assert_eq!(read(file).config.rules_digest().digest, 0x3f01b586_9f917489_53e8f396_46b5e6fe);
 }

@@ -1,30 +1,6 @@
-//! Handles unknown configuration keys: retired settings, and "did you mean" hints for typos.
+//! "Did you mean" hints for unknown configuration keys.
 
 use zeolite_settings::Setting;
-
-/// What replaces a retired setting.
-pub(super) enum Replacement {
-    /// The value is applied to this setting instead.
-    Renamed(&'static str),
-    /// The setting has no replacement, and its value is ignored.
-    None { why: &'static str },
-}
-
-const REPLACED_BY_CATCH_UP: Replacement = Replacement::None {
-    why: "a lagging client now catches up from the store, up to live.lag_events_max",
-};
-
-/// Settings that are accepted with a warning. An entry is never removed.
-pub(super) const RETIRED_SETTINGS: [(&str, Replacement); 5] = [
-    ("auth.gated_kinds", Replacement::Renamed("auth.private_kinds")),
-    ("auth.keepers", Replacement::Renamed("auth.privileged_pubkeys")),
-    ("live.recent_bytes_max", REPLACED_BY_CATCH_UP),
-    ("live.recent_events_max", REPLACED_BY_CATCH_UP),
-    (
-        "store.mapped_bytes_max",
-        Replacement::None { why: "the operating system decides what stays in memory" },
-    ),
-];
 
 /// Prefixes of settings that delete data. We never suggest them, so a wrong hint loses nothing.
 const DESTRUCTIVE_PREFIXES: [&str; 4] =

@@ -9,6 +9,8 @@
 //! `data.mdb` also records the private kinds that it was last opened with, even in older releases.
 //! We assume that a relay served it with those, and save them if it is opened with different ones.
 
+mod served_kinds;
+
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::path::Path;
@@ -22,7 +24,7 @@ use zeolite_session::LoginTerms;
 use zeolite_store::{RepairSource, Store, count};
 
 use super::{read_json, relay_key, write_json};
-use crate::config::{Config, ExtraSettings};
+use crate::config::Config;
 use crate::system::clock;
 
 pub(super) const FILE: &str = "access.json";
@@ -43,8 +45,12 @@ struct Restrictions {
     #[serde(default, skip_serializing_if = "is_zero")]
     follow_steps: u32,
     /// The full `auth.private_kinds` of the last relay on this store. Empty if none has run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(flatten, with = "served_kinds")]
     served_kinds: Option<BTreeSet<u16>>,
+    /// The last relay on this store ran with `policy.authors_only`. `authors_only` does not prove
+    /// that: commands also set it, and it stays set while a relay runs without it and warns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    served_authors_only: bool,
     /// Only `served_kinds` is known, because an older release saved no restrictions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_only_kinds: bool,
@@ -57,6 +63,7 @@ impl Restrictions {
         private_kinds: BTreeSet::new(),
         follow_steps: 0,
         served_kinds: None,
+        served_authors_only: false,
         has_only_kinds: false,
     };
 
@@ -98,6 +105,7 @@ impl Restrictions {
                 .into_iter()
                 .chain(other.served_kinds)
                 .reduce(|a, b| &a | &b),
+            served_authors_only: self.served_authors_only || other.served_authors_only,
             has_only_kinds: self.has_only_kinds && other.has_only_kinds,
         }
     }
@@ -197,8 +205,24 @@ pub fn is_exposure(error: &anyhow::Error) -> bool {
     error.is::<ExposureError>()
 }
 
-/// Fails if serving the store with this configuration would expose private events.
+/// Fails if serving the store with this configuration would expose private events, or let
+/// non-members write.
 pub(crate) fn check(config: &Config, store: &Store) -> anyhow::Result<()> {
+    check_readers(config, store)?;
+    let is_confirmed = config.policy.authors_only || config.auth.make_public;
+    if !is_confirmed && Restrictions::read(store)?.is_some_and(|saved| saved.served_authors_only) {
+        let db = store.dir().display();
+        anyhow::bail!(ExposureError(format!(
+            "only members may write to the store {db}, and this configuration would let everybody \
+             write. Start the relay with its own configuration (--config), or set \
+             policy.authors_only = true. To open it to everybody, {MAKE_PUBLIC_ADVICE}"
+        )));
+    }
+    Ok(())
+}
+
+/// Fails if serving the store with this configuration would expose private events.
+pub(super) fn check_readers(config: &Config, store: &Store) -> anyhow::Result<()> {
     if config.auth.make_public {
         return Ok(());
     }
@@ -214,17 +238,33 @@ pub(crate) fn check(config: &Config, store: &Store) -> anyhow::Result<()> {
     // During a reload, the store's options hold the running relay's private kinds.
     let mut private = kind_numbers(&store.options().private_kinds);
     private.extend(saved.private_kinds.iter().chain(saved.served_kinds.iter().flatten()));
-    let exposed = exposed_kinds(config, &private, store)?;
+    let mut exposed = exposed_kinds(config, &private, store)?;
+    if !adds_private_kinds(config, &saved) {
+        exposed.retain(|kind| !Kind(*kind).is_author_only());
+    }
     if !exposed.is_empty() {
         let all = Vec::from_iter(&kind_numbers(&config.auth.private_kinds) | &private);
+        let to_publish = if exposed.iter().all(|kind| Kind(*kind).is_author_only()) {
+            "remove them from that list once the relay has run with it"
+        } else {
+            MAKE_PUBLIC_ADVICE
+        };
         let exposed = Vec::from_iter(exposed);
         anyhow::bail!(ExposureError(format!(
             "the store {db} keeps the kinds {exposed:?} private, and this configuration would show \
              them to every reader. Restore the relay's configuration, or set auth.private_kinds = \
-             {all:?}: the setting replaces the default list. To publish them, {MAKE_PUBLIC_ADVICE}"
+             {all:?}: the setting replaces the default list. To publish them, {to_publish}"
         )));
     }
     Ok(())
+}
+
+/// Whether `config` lists a private kind that is new to the store. If it does, any kind that it
+/// lacks was probably forgotten. If not, the operator has opted out of private application data or
+/// drafts, which needs no confirmation because some apps use those kinds publicly.
+fn adds_private_kinds(config: &Config, saved: &Restrictions) -> bool {
+    let was_served = |kind| saved.served_kinds.as_ref().is_some_and(|served| served.contains(kind));
+    !Restrictions::of(config).private_kinds.iter().all(was_served)
 }
 
 /// Returns the formerly private kinds that `config` would expose, which requires `make_public`.
@@ -267,7 +307,9 @@ pub(crate) fn save_at_startup(
 /// Saves the restrictions. If the config looks wrong, keeps the member restrictions and says why.
 fn save(config: &Config, store: &Store, moderation: &Moderation) -> anyhow::Result<Option<String>> {
     let served_kinds = Some(kind_numbers(&config.auth.private_kinds));
-    let mut current = Restrictions { served_kinds, ..Restrictions::of(config) };
+    let served_authors_only = config.policy.authors_only;
+    let mut current =
+        Restrictions { served_kinds, served_authors_only, ..Restrictions::of(config) };
     let saved = Restrictions::read(store)?;
     if saved.is_none() && !current.is_worth_saving(store) && !has_members(&config.db, moderation) {
         return Ok(None);
@@ -288,7 +330,8 @@ fn save(config: &Config, store: &Store, moderation: &Moderation) -> anyhow::Resu
 
 pub(crate) fn public_messages_warning(config: &Config) -> Option<String> {
     let (configured, default) = (&config.auth.private_kinds, LoginTerms::default().private_kinds);
-    let public = kind_numbers(default.difference(configured).filter(|kind| !kind.is_ephemeral()));
+    let is_stored_message = |kind: &&Kind| !kind.is_ephemeral() && !kind.is_author_only();
+    let public = kind_numbers(default.difference(configured).filter(is_stored_message));
     (!public.is_empty()).then(|| {
         format!(
             "auth.private_kinds lacks {:?}, so every reader can download other people's encrypted \
@@ -399,22 +442,16 @@ pub fn remember_access_in_copy(config: &Config, dir: &Path) -> anyhow::Result<()
     Restrictions::of(config).add_to_file(dir)
 }
 
-/// Marks a running relay's store as members-only, in case that release doesn't do so itself.
-pub(crate) fn remember_members_only(dir: &Path) -> anyhow::Result<()> {
-    // Adding to a relay's own record would forget the web of trust that it has accepted.
-    if read_json::<Restrictions>(dir, FILE).is_ok_and(|it| it.is_some_and(|it| it.members_only)) {
-        return Ok(());
-    }
-    Restrictions::MEMBERS_ONLY.add_to_file(dir)
+/// Records that the running relay lets only members write, in case its release doesn't do so itself.
+pub(crate) fn remember_authors_only(dir: &Path) -> anyhow::Result<()> {
+    let Ok(Some(saved)) = read_json::<Restrictions>(dir, FILE) else { return Ok(()) };
+    Restrictions { authors_only: true, served_authors_only: true, ..saved }.write_file(dir)
 }
 
 /// The kinds that a relay's mirrors may download while authenticated. `None` allows every kind.
-pub(crate) fn authenticated_kinds(
-    config: &Config,
-    extra: &ExtraSettings,
-) -> Option<BTreeSet<Kind>> {
+pub(crate) fn authenticated_kinds(config: &Config) -> Option<BTreeSet<Kind>> {
     let auth = &config.auth;
-    let republishes = extra.auth_republish || auth.make_public;
+    let republishes = auth.republish || auth.make_public;
     (!auth.members_only && !republishes).then(|| auth.private_kinds.clone())
 }
 
@@ -422,10 +459,9 @@ pub(crate) fn authenticated_kinds(
 /// served it publicly or `relay.urls` is set. Any other store is a backup, and is unrestricted.
 pub(crate) fn standalone_authenticated_kinds(
     config: &Config,
-    extra: &ExtraSettings,
     store: &Store,
 ) -> Option<BTreeSet<Kind>> {
-    let configured = authenticated_kinds(config, extra)?;
+    let configured = authenticated_kinds(config)?;
     let Ok(saved) = Restrictions::read(store) else { return Some(configured) };
     let saved = saved.unwrap_or_default();
     if saved.members_only {
@@ -435,6 +471,13 @@ pub(crate) fn standalone_authenticated_kinds(
         Some(served) => Some(served.union(&saved.private_kinds).copied().map(Kind).collect()),
         None => (!config.relay.urls.is_empty()).then_some(configured),
     }
+}
+
+/// The kinds that the store is recorded to keep private. `None` if all of it may be private.
+pub(crate) fn recorded_private_kinds(store: &Store) -> Option<BTreeSet<Kind>> {
+    let saved = Restrictions::read(store).ok()?.unwrap_or_default();
+    let kinds = saved.private_kinds.iter().chain(saved.served_kinds.iter().flatten());
+    (!saved.members_only).then(|| kinds.copied().map(Kind).collect())
 }
 
 /// Whether the store, or the one that it is a copy of, is for members only.

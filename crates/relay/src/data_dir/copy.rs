@@ -62,14 +62,12 @@ impl FilesCopy {
 
     /// Like [`Self::finish`], for a store that will take the original's place in its directory, so
     /// that the operator's own files need no copy.
-    #[doc(hidden)]
     pub fn finish_own(self, to: &Path) -> anyhow::Result<()> {
         let failures = self.write(to, |class| class.is_plain_copy() && class.moves_with_store())?;
         failures.into_iter().next().map_or(Ok(()), Err)
     }
 
     /// The entries that must leave a data directory when a rebuilt store takes its place.
-    #[doc(hidden)]
     pub fn entries_of_store() -> Vec<&'static str> {
         entries::names(Class::moves_with_store).collect()
     }

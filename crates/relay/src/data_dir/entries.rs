@@ -7,7 +7,7 @@ use zeolite_store::DATA_FILE;
 use super::restore::origin;
 use super::{
     EVICTION_FILE, USED_REQUESTS_FILE, access, backup_copies, backup_status, crash_marker,
-    invitations, non_member_file, policy, relay_key, retention_floor,
+    invitations, non_member_file, policy, relay_key, watermark_file,
 };
 
 /// The directory of `zeolite-db` consumer cursors.
@@ -42,7 +42,7 @@ pub(super) enum Class {
 }
 
 /// A trailing `*` matches any suffix. A test compares this with `docs/internals/store-format.md`.
-const ENTRIES: [(&str, Class); 30] = [
+const ENTRIES: [(&str, Class); 31] = [
     (DATA_FILE, Class::Data),
     (MIRRORS_DIR, Class::Positions),
     (CONSUMERS_DIR, Class::Positions),
@@ -52,7 +52,7 @@ const ENTRIES: [(&str, Class); 30] = [
     ("cluster.json", Class::Derived),
     (policy::FILE, Class::Decisions),
     (invitations::FILE, Class::Decisions),
-    (retention_floor::FILE, Class::Decisions),
+    (watermark_file::FILE, Class::Decisions),
     (access::FILE, Class::Identity),
     (relay_key::FILE, Class::Identity),
     (backup_copies::DIR, Class::State),
@@ -64,6 +64,7 @@ const ENTRIES: [(&str, Class); 30] = [
     ("cluster-removals.jsonl", Class::State),
     (USED_REQUESTS_FILE, Class::Requests),
     ("zeolite.lock", Class::Local),
+    ("mirror.lock", Class::Local),
     ("control.sock", Class::Local),
     ("mirror.sock", Class::Local),
     // Client IP addresses must not be retained in backups.

@@ -19,7 +19,7 @@ use zeolite_policy::Guests;
 use zeolite_proto::PubKey;
 
 use self::files::LedgerFiles;
-use self::ledger::{Change, Ledger};
+use self::ledger::{AsString, Change, InviteId, InviteState, Ledger};
 use super::line_log::LineLog;
 
 pub(crate) const FILE: &str = "members.jsonl";
@@ -120,6 +120,33 @@ impl SavedLedger {
 
     pub(super) fn has_changes_unknown_to(&self, other: &Self) -> bool {
         self.changes.iter().any(|change| other.ledger.is_new(change))
+    }
+
+    /// Whether it has an invitation or a join that `other` lacks.
+    pub(super) fn has_admissions_unknown_to(&self, other: &Self) -> bool {
+        let is_admission = |it: &&Change| matches!(it, Change::Claim(_) | Change::Join { .. });
+        self.changes.iter().filter(is_admission).any(|change| other.ledger.is_new(change))
+    }
+
+    /// Closes the open codes that `other` lacks, in the files in `dir`. Returns each code and its
+    /// creation time, oldest first.
+    pub(super) fn close_claims_unknown_to(
+        &self,
+        other: &Self,
+        dir: &Path,
+        now_ms: u64,
+    ) -> anyhow::Result<Vec<(String, u64)>> {
+        let mut closed = Vec::new();
+        for (terms, claim) in self.ledger.claims() {
+            let is_open = claim.state(now_ms, |_| true) == InviteState::Open;
+            if is_open && other.ledger.claim(&terms.code).is_none() {
+                closed.push((terms.code.clone(), terms.at_ms));
+            }
+        }
+        closed.sort_by_key(|(_, at_ms)| *at_ms);
+        let deletions = closed.iter().map(|(code, _)| Change::Delete(AsString(InviteId::of(code))));
+        Invitations::open(dir, Guests::default())?.lock().commit(&Vec::from_iter(deletions))?;
+        Ok(closed)
     }
 
     /// Adds these changes to the files in `dir`.

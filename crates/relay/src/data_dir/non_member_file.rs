@@ -1,8 +1,9 @@
 //! The file that lists the stored events sent by non-members. An event's author doesn't reveal
 //! this, because members also sign gift wraps and group messages with one-time keys.
 //!
-//! Each line holds an event id and its [`SenderGroup`], in hex. Unlisted events count as members',
-//! so losing a line or the file evicts nothing, and appends need no fsync.
+//! Each line holds an event id and its [`SenderGroup`], in hex, and `q` if it counts toward the
+//! quota. Unlisted events count as members', so losing a line or the file evicts nothing, and appends
+//! need no fsync.
 
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
@@ -21,7 +22,9 @@ pub(crate) const FILE: &str = "strangers.txt";
 
 const FIRST_LINE: &str = "version 1\n";
 
-/// One of 256 hash buckets of senders. The bucket that uses the most quota is evicted first.
+const COUNTED: &str = " q";
+
+/// One of 256 hash buckets of senders. Each bucket has its own share of the quota.
 /// Millions of IP addresses share each bucket, so the file doesn't reveal who sent a gift wrap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SenderGroup(u8);
@@ -43,6 +46,9 @@ impl SenderGroup {
 pub(crate) struct Entry {
     pub(crate) id: EventId,
     pub(crate) group: SenderGroup,
+    /// False for the events of release 0.2.4 and earlier. Their quota evicted to make space, so it
+    /// may be full, and counting them would reject every message after the upgrade.
+    pub(crate) is_counted: bool,
 }
 
 /// Reads the file's entries, skipping corrupt lines and duplicate ids.
@@ -72,7 +78,7 @@ pub(crate) struct NonMemberFile {
 }
 
 struct FileState {
-    /// Appended entries that the retention thread may not have received yet.
+    /// Appended entries that the retention thread may not have seen yet.
     appended: Vec<Entry>,
     is_stale: bool,
 }
@@ -133,15 +139,18 @@ fn append(path: &Path, entries: &[Entry]) -> io::Result<()> {
 
 fn format_lines(entries: &[Entry]) -> String {
     let mut text = String::new();
-    for Entry { id, group } in entries {
-        writeln!(text, "{id} {:02x}", group.0).expect("a string takes any text");
+    for Entry { id, group, is_counted } in entries {
+        let suffix = if *is_counted { COUNTED } else { "" };
+        writeln!(text, "{id} {:02x}{suffix}", group.0).expect("a string takes any text");
     }
     text
 }
 
 fn parse(line: &str) -> Option<Entry> {
-    let (id, group) = line.split_once(' ')?;
+    let counted = line.strip_suffix(COUNTED);
+    let (id, group) = counted.unwrap_or(line).split_once(' ')?;
     Some(Entry {
+        is_counted: counted.is_some(),
         id: EventId::from_hex(id).ok()?,
         group: SenderGroup(u8::from_str_radix(group, 16).ok()?),
     })
@@ -157,8 +166,11 @@ mod tests {
     #[test]
     fn appended_entry_is_written_immediately_and_survives_rewrite() {
         let dir = tempfile::tempdir().unwrap();
-        let [gone, kept, late] =
-            [1, 2, 3].map(|byte| Entry { id: EventId([byte; 32]), group: SenderGroup(0) });
+        let [gone, kept, late] = [1, 2, 3].map(|byte| Entry {
+            id: EventId([byte; 32]),
+            group: SenderGroup(0),
+            is_counted: true,
+        });
         let file = NonMemberFile::new(dir.path());
         file.append(&[gone, kept]);
         file.forget_appended();
@@ -173,8 +185,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
         for_seeds(30, |rng| {
-            let mut random =
-                || Entry { id: EventId(rng.random()), group: SenderGroup(rng.random()) };
+            let mut random = || Entry {
+                id: EventId(rng.random()),
+                group: SenderGroup(rng.random()),
+                is_counted: rng.random(),
+            };
             let entries: Vec<_> = (0..20).map(|_| random()).collect();
             let file = NonMemberFile::new(dir.path());
             file.rewrite(&[]).unwrap();

@@ -1,5 +1,6 @@
 //! The active policy, and the persistence of moderation decisions and invitations.
 
+mod closed_codes;
 mod file;
 mod merge;
 
@@ -19,10 +20,10 @@ use self::file::ModerationFile;
 pub(super) use self::merge::SavedModeration;
 use crate::data_dir::invitations::ledger::Change;
 use crate::data_dir::invitations::{Invitations, LedgerGuard};
-use crate::data_dir::retention_floor::{self, request_mirror_refetch};
+use crate::data_dir::watermark_file::{self, request_mirror_refetch};
 use crate::limits::EVICTED_IDS_MAX;
 
-pub const FILE: &str = "moderation.json";
+pub(crate) const FILE: &str = "moderation.json";
 
 /// The active policy, shared by all threads that check events and updated by administrators.
 pub struct PolicyState {
@@ -44,12 +45,12 @@ impl PolicyState {
     pub fn open(rules: Rules, dir: &Path) -> anyhow::Result<Self> {
         let (file, moderation) = ModerationFile::open(dir)?;
         let invitations = Invitations::open(dir, moderation.guests().clone())?;
-        let floor = retention_floor::read(dir, rules.retention.bytes_max);
+        let watermark = watermark_file::read(dir, rules.retention.bytes_max);
         let policy = Policy {
             rules: Arc::new(rules),
             moderation: Arc::new(moderation),
             follows: Arc::default(),
-            floor,
+            watermark,
         };
         let current = ArcSwap::from_pointee(policy);
         Ok(Self {
@@ -131,6 +132,7 @@ impl PolicyState {
             let _guard = self.moderation_file.lock();
             self.current.store(Arc::new(Policy::clone(&self.current.load())));
         }
+        self.close_codes_after(changes);
         Ok(())
     }
 
@@ -149,10 +151,10 @@ impl PolicyState {
     }
 
     /// Sets the eviction watermark: the `created_at` up to which evictable events are rejected.
-    pub fn set_floor(&self, floor: Option<Timestamp>) {
+    pub fn set_watermark(&self, watermark: Option<Timestamp>) {
         let _guard = self.moderation_file.lock();
         let policy = self.current.load();
-        self.current.store(Arc::new(Policy { floor, ..Policy::clone(&policy) }));
+        self.current.store(Arc::new(Policy { watermark, ..Policy::clone(&policy) }));
     }
 }
 

@@ -10,6 +10,7 @@
 //! | the operator's own files | the current store, or else the backup |
 
 mod backup_files;
+mod lineage;
 mod members;
 pub(super) mod origin;
 
@@ -23,10 +24,11 @@ use zeolite_policy::{Moderation, Policy, Rules};
 use zeolite_proto::Seq;
 use zeolite_store::{RepairSource, Store};
 
+pub use self::lineage::{BackupAge, Lineage};
 use self::members::Members;
-pub use self::members::check_members;
-pub use self::origin::BackupAge;
+pub use self::members::{check_members, has_only_own_events, is_unused};
 use self::origin::Origin;
+pub use self::origin::{LABEL_BYTES_MAX, LABEL_FILE};
 use super::entries::{CONSUMERS_DIR, MIRRORS_DIR, PUBLIC_IDS_FILE};
 use super::invitations::SavedLedger;
 use super::policy::{PolicyState, SavedModeration};
@@ -35,7 +37,7 @@ use super::{
     relay_key, replace_file,
 };
 use crate::config::Config;
-use crate::system::random_bytes;
+use crate::system::clock::now_ms;
 
 /// How the current store relates to the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +62,21 @@ pub struct StateFiles {
     backup_urls: Vec<String>,
     backup_origin: Option<Origin>,
     current_origin: Option<Origin>,
+    /// `None` if the origin is unreadable.
+    backup_lineage: Option<Lineage>,
+    current_lineage: Option<Lineage>,
 }
 
 impl StateFiles {
     /// Copies the backup's files to `staging`, and reads the members of both stores.
-    pub fn stage(backup: &Path, age: BackupAge, db: &Path, staging: &Path) -> anyhow::Result<Self> {
+    /// `urls` are those of the relay that was backed up.
+    pub fn stage(
+        backup: &Path,
+        age: BackupAge,
+        urls: &[String],
+        db: &Path,
+        staging: &Path,
+    ) -> anyhow::Result<Self> {
         backup_files::copy(backup, db, staging)?;
         let in_backup = Members::read(staging);
         ensure!(
@@ -78,35 +90,60 @@ impl StateFiles {
             backup: in_backup,
             current: Members::read(db),
             backup_age: age,
-            backup_urls: Vec::new(),
-            backup_origin: Origin::read(staging),
-            current_origin: Origin::read(db),
+            backup_urls: urls.to_vec(),
+            backup_origin: Origin::read(staging).unwrap_or_default(),
+            current_origin: Origin::read(db).unwrap_or_default(),
+            backup_lineage: Lineage::read(staging),
+            current_lineage: Lineage::read(db),
             db: db.into(),
             staging: staging.into(),
         })
     }
 
-    /// Sets the URLs of the relay that was backed up, for the restored store to remember.
-    #[must_use]
-    pub fn with_backup_urls(self, urls: &[String]) -> Self {
-        Self { backup_urls: urls.to_vec(), ..self }
+    /// If the current store was restored from a backup, the URLs of the relay that was backed up.
+    pub fn urls_of_current_origin(&self) -> Option<&[String]> {
+        self.current_origin.as_ref().map(|origin| &origin.urls[..])
     }
 
-    /// The URLs of the relay whose backup the current store was restored from, if any.
-    pub fn urls_of_current_origin(&self) -> &[String] {
-        self.current_origin.as_ref().map_or(&[], |origin| &origin.urls)
+    /// Whether the current store has allowlisted or invited anyone whom the backup does not know.
+    pub fn has_members_of_its_own(&self, relation: Relation) -> bool {
+        let has_allowed = match (&self.current.moderation, &self.backup.moderation) {
+            // The backup may have removed members that both once had.
+            (Some(current), Some(backup)) if relation != Relation::Other => {
+                current.has_member_unknown_to(backup)
+            }
+            (Some(current), backup) => (current.moderation.allowed_pubkeys())
+                .any(|key| backup.as_ref().is_none_or(|it| !it.moderation.is_allowed(&key))),
+            (None, _) => false,
+        };
+        has_allowed || self.current.ledger.has_admissions_unknown_to(&self.backup.ledger)
     }
 
-    /// Whether the current store has allowlisted or invited anyone.
-    pub fn has_current_members(&self) -> bool {
-        let Members { moderation, ledger, .. } = &self.current;
-        moderation.as_ref().is_some_and(|saved| saved.moderation.allowed_pubkeys().next().is_some())
-            || ledger.has_changes_unknown_to(&SavedLedger::default())
+    /// Whether the files prove that both are the same store, for one whose own id is lost.
+    pub fn have_same_identity(&self) -> bool {
+        let has_same_key =
+            self.backup.relay_key.is_some() && self.backup.relay_key == self.current.relay_key;
+        has_same_key || (self.current_origin.is_some() && !self.are_different_branches())
     }
 
-    /// Whether both stores have a relay key, and it is the same.
-    pub fn have_same_key(&self) -> bool {
-        self.backup.relay_key.is_some() && self.backup.relay_key == self.current.relay_key
+    /// Whether the backup is part of the current store's history, given that both have the same id.
+    pub fn is_backup_of_own_history(&self) -> bool {
+        self.lineages().is_some_and(|(backup, own)| own.includes(backup, self.backup_age))
+    }
+
+    /// Whether the current store has gained no event since it was restored.
+    pub fn is_current_unchanged(&self, last_seq: Seq) -> bool {
+        self.current_lineage.as_ref().is_some_and(|own| own.is_unchanged(last_seq.0))
+    }
+
+    /// Whether the backup continues the history of the one that the current store was restored from,
+    /// given that both have the same id.
+    pub fn does_backup_continue_origin(&self) -> bool {
+        self.lineages().is_some_and(|(backup, own)| backup.passes_start_of(own))
+    }
+
+    fn lineages(&self) -> Option<(&Lineage, &Lineage)> {
+        self.backup_lineage.as_ref().zip(self.current_lineage.as_ref())
     }
 
     /// The current store's files of members, bans or its key that are corrupt, and are ignored.
@@ -123,8 +160,8 @@ impl StateFiles {
     /// Whether the current store lacks something that it would have if the backup was made from it.
     pub fn is_backup_ahead(&self) -> bool {
         if self.are_different_branches() {
-            let is_ancestor = |origin: &Origin| self.backup_age.is_no_later_than(origin.backup);
-            return !self.current_origin.as_ref().is_some_and(is_ancestor);
+            let own = Lineage::of(self.current_origin.as_ref());
+            return !self.is_backup_of_own_history() && !own.may_descend_from(self.backup_age);
         }
         // Releases without spare copies did not record who was removed from the allowlist.
         let records_removals = self.staging.join(backup_copies::DIR).exists();
@@ -148,7 +185,8 @@ impl StateFiles {
     }
 
     /// Writes the combined members, bans and key to the staging directory, and returns them.
-    pub fn merge(&self, relation: Relation) -> anyhow::Result<Policy> {
+    /// `last_seq` is the end of the current store's log.
+    pub fn merge(&self, relation: Relation, last_seq: Seq) -> anyhow::Result<Policy> {
         if let Some(moderation) = self.merged_moderation(relation)? {
             moderation.write(&self.staging)?;
         }
@@ -158,7 +196,7 @@ impl StateFiles {
         }
         self.backup.ledger.add_to(&self.staging)?;
         self.current.ledger.add_to(&self.staging)?;
-        match self.origin_of_result(relation) {
+        match self.origin_of_result(relation, last_seq) {
             Some(origin) => origin.write(&self.staging)?,
             None => remove_if_present(&self.staging.join(origin::FILE))?,
         }
@@ -171,6 +209,14 @@ impl StateFiles {
             self.merge_lines(name).with_context(|| format!("cannot merge {name}"))?;
         }
         Ok(Policy::clone(&PolicyState::open(Rules::default(), &self.staging)?.current()))
+    }
+
+    /// Closes the open invitations that only the backup knows, because they may have been used up or
+    /// revoked since. Returns their codes and creation times in Unix milliseconds. Call it after
+    /// [`Self::merge`].
+    pub fn close_invitations(&self) -> anyhow::Result<Vec<(String, u64)>> {
+        let merged = SavedLedger::read(&self.staging)?;
+        merged.close_claims_unknown_to(&self.current.ledger, &self.staging, now_ms())
     }
 
     fn merged_moderation(&self, relation: Relation) -> anyhow::Result<Option<SavedModeration>> {
@@ -193,14 +239,26 @@ impl StateFiles {
         Ok(Some(from_backup.union(from_current)))
     }
 
-    fn origin_of_result(&self, relation: Relation) -> Option<Origin> {
+    fn origin_of_result(&self, relation: Relation, last_seq: Seq) -> Option<Origin> {
         let branch = match (relation, &self.current_origin) {
             (Relation::Same, origin) => return origin.clone(),
             (Relation::Behind, Some(origin)) => origin.branch,
-            _ => u64::from_ne_bytes(random_bytes()),
+            _ => origin::new_branch(),
         };
+        let mut ancestors = match (relation, &self.current_lineage) {
+            (Relation::Behind, Some(own)) => {
+                own.history_until(BackupAge::new(Some(now_ms()), last_seq.0))
+            }
+            _ => Vec::new(),
+        };
+        if let Some(backup) = &self.backup_lineage {
+            let added = backup.history_until(self.backup_age);
+            ancestors.retain(|ancestor| !added.contains(ancestor));
+            ancestors.extend(added);
+        }
         let moderation = self.backup.moderation.as_ref().map_or(Value::Null, |it| it.to_value());
-        Some(Origin { branch, backup: self.backup_age, moderation, urls: self.backup_urls.clone() })
+        let urls = self.backup_urls.clone();
+        Some(Origin { branch, backup: self.backup_age, ancestors, moderation, urls })
     }
 
     /// Appends the current store's lines that the backup's file lacks. Both start with a header.
@@ -246,7 +304,7 @@ impl StateFiles {
         current: Option<&RepairSource>,
     ) -> anyhow::Result<Option<String>> {
         access::merge(config, restored, [(&self.staging, Some(backup)), (&self.db, current)])?;
-        match access::check(config, restored) {
+        match access::check_readers(config, restored) {
             Err(error) if access::is_exposure(&error) => {
                 let (staging, db) = (self.staging.to_string_lossy(), self.db.to_string_lossy());
                 Ok(Some(error.to_string().replace(&*staging, &db)))

@@ -40,7 +40,7 @@ impl SecretKey {
     }
 
     /// Formats the key for a key file: hex, with a trailing newline.
-    pub(super) fn to_hex(&self) -> String {
+    pub(crate) fn to_hex(&self) -> String {
         format!("{}\n", faster_hex::hex_string(&self.to_bytes()))
     }
 
@@ -84,7 +84,7 @@ impl SecretKey {
     }
 
     /// Signs a NIP-42 auth event for a relay's challenge. Returns the event's id and JSON.
-    pub fn sign_login(&self, relay_url: &str, challenge: &str) -> (EventId, String) {
+    pub(crate) fn sign_login(&self, relay_url: &str, challenge: &str) -> (EventId, String) {
         let tags = json!([["relay", relay_url], ["challenge", challenge]]);
         let (id, event) = self.sign(Kind::AUTH, &tags, clock::now());
         (id, event.to_string())

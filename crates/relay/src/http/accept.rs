@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -35,14 +34,6 @@ pub(crate) fn listen(addr: SocketAddr) -> anyhow::Result<std::net::TcpListener> 
     rustix::net::listen(&listener, LISTEN_BACKLOG)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
-}
-
-pub(crate) fn listen_for_metrics(
-    addr: SocketAddr,
-    runtime: &Runtime,
-) -> anyhow::Result<TcpListener> {
-    let listener = as_root(|| runtime.block_on(TcpListener::bind(addr)));
-    listener.with_context(|| format!("listen on {addr} (metrics.listen)"))
 }
 
 /// Accepts sockets until `stop` is cancelled; errors never end the loop. No WebSocket upgrade can

@@ -1,14 +1,13 @@
-//! `/metrics` and `/health`: on the relay's address, on `metrics.listen`, and for `zeolite-mirror`.
+//! `/metrics` and `/health`, for a relay and for `zeolite-mirror`.
 
 use std::convert::Infallible;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper::{HeaderMap, Method, Request, StatusCode};
+use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -20,7 +19,6 @@ use zeolite_store::Store;
 use super::{HttpResponse, content, empty, text};
 use crate::admin::{Admin, Audience};
 use crate::cluster::Node;
-use crate::config::Config;
 use crate::limits::{
     ACCEPT_RETRY_DELAY, HTTP_BUFFER_BYTES_MAX, MONITOR_CONNECTIONS_MAX, MONITOR_REQUEST_TIMEOUT,
 };
@@ -192,47 +190,5 @@ impl Monitor {
         metrics.cluster_not_ready.set(f64::from(node.and_then(Node::health_error).is_some()));
         metrics.cluster_unreachable.set(node.map_or(0, Node::unreachable_nodes) as f64);
         metrics.render()
-    }
-}
-
-/// Returns a 403 for `/metrics` on the main port, unless `metrics.listen` is unset and the request
-/// comes directly from a private network or loopback. The metrics also count private events.
-pub(super) fn forbidden_response(
-    config: &Config,
-    peer: IpAddr,
-    headers: &HeaderMap,
-) -> Option<HttpResponse> {
-    let is_private = match peer.to_canonical() {
-        IpAddr::V4(peer) => peer.is_loopback() || peer.is_private(),
-        IpAddr::V6(peer) => peer.is_loopback() || peer.is_unique_local(),
-    };
-    let of_proxies =
-        ["forwarded", "x-forwarded-for", "x-real-ip", config.clients.address_header.as_str()];
-    let why = if config.metrics.listen.is_some() {
-        "metrics are served at the address in metrics.listen\n"
-    } else if !is_private || of_proxies.iter().any(|name| headers.contains_key(*name)) {
-        "metrics are not public: ask from a private network without a proxy, or set metrics.listen\n"
-    } else {
-        return None;
-    };
-    Some(text(StatusCode::FORBIDDEN, why))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metrics_requests_from_public_ips_are_rejected() {
-        let is_refused = |peer: &str| {
-            forbidden_response(&Config::default(), peer.parse().unwrap(), &HeaderMap::new())
-                .is_some()
-        };
-        for peer in ["127.0.0.1", "::1", "172.17.0.1", "::ffff:10.0.0.1", "fd00::1"] {
-            assert!(!is_refused(peer), "{peer}");
-        }
-        for peer in ["192.0.2.1", "::ffff:192.0.2.1", "2001:db8::1"] {
-            assert!(is_refused(peer), "{peer}");
-        }
     }
 }

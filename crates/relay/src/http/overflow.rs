@@ -13,6 +13,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use zeolite_policy::client_group;
+use zeolite_proto::LogThrottle;
 
 use super::HttpState;
 use crate::conn::socket_limit::Full;
@@ -31,14 +32,8 @@ pub(super) struct Overflow {
     metrics: Arc<Metrics>,
     /// The client IP of each open overflow socket.
     client_ips: Arc<Mutex<Vec<IpAddr>>>,
-    /// Log throttling state, indexed by [`Full`] variant.
-    log_throttles: [Mutex<LogThrottle>; 2],
-}
-
-#[derive(Default)]
-struct LogThrottle {
-    at: Option<Instant>,
-    rejected_since_log: u64,
+    /// For each [`Full`] variant, its log throttle and the rejections since its last line.
+    logs: [Mutex<(LogThrottle, u64)>; 2],
 }
 
 /// Holds one overflow socket slot until it is dropped.
@@ -49,18 +44,18 @@ pub(super) struct OverflowPermit {
 
 impl Overflow {
     pub(super) fn new(metrics: Arc<Metrics>) -> Self {
-        Self { metrics, client_ips: Arc::default(), log_throttles: Default::default() }
+        let log = || Mutex::new((LogThrottle::new(1, OVERFLOW_LOG_PERIOD), 0));
+        Self { metrics, client_ips: Arc::default(), logs: [log(), log()] }
     }
 
     /// Logs a rejected connection, at most once per [`OVERFLOW_LOG_PERIOD`].
     pub(super) fn log(&self, full: Full, client: IpAddr, sockets_max: usize) {
-        let mut throttle = self.log_throttles[full as usize].lock();
-        throttle.rejected_since_log += 1;
-        if throttle.at.is_some_and(|at| at.elapsed() < OVERFLOW_LOG_PERIOD) {
+        let (throttle, rejected) = &mut *self.logs[full as usize].lock();
+        *rejected += 1;
+        if !throttle.allows((), Instant::now()) {
             return;
         }
-        throttle.at = Some(Instant::now());
-        let refused = std::mem::take(&mut throttle.rejected_since_log);
+        let refused = std::mem::take(rejected);
         let text = match full {
             Full::ForAll => "the relay is full and refuses connections",
             Full::ForAddress => {

@@ -9,6 +9,7 @@
 //! - Deleted notes disappear within a few seconds, and banned or expired notes within about half a
 //!   minute.
 
+mod about;
 mod activity;
 mod console;
 mod event_count;
@@ -16,40 +17,31 @@ mod invitation_form;
 mod policy_summary;
 mod scripts;
 
-use std::sync::LazyLock;
-
 use askama::Template;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use hyper::Request;
 use hyper::header::{self, HeaderValue};
-use hyper::{Request, Uri};
 use zeolite_proto::Kind;
 
+use self::about::{About, EMBEDDED_IMAGES};
 use self::activity::ActivityView;
 pub(super) use self::event_count::EventCountCache;
 use self::invitation_form::InvitationForm;
-use self::policy_summary::PolicySection;
 use self::scripts::{LIBRARY, Library, STYLE, Script};
 use super::{HttpResponse, HttpState, content, nip11, paths};
 use crate::config::{Config, RelayConfig};
 use crate::server::AppState;
-
-static DEFAULT_ICON: LazyLock<String> = LazyLock::new(|| {
-    format!(
-        "data:image/svg+xml;base64,{}",
-        STANDARD.encode(include_str!("../../templates/icon.svg"))
-    )
-});
+use crate::system::clock;
 
 #[derive(Template)]
 #[template(path = "page.html")]
 struct Page<'a> {
     config: &'a Config,
-    name: &'a str,
-    description: &'a str,
-    icon: &'a str,
+    about: About,
+    /// The `img-src` directive, so that the script knows which new icon it can show.
+    image_sources: String,
+    /// The relay's clock, in Unix seconds. The visitor's may be wrong.
+    now: u64,
     url: String,
-    terms: Vec<PolicySection>,
     /// Pairs of link text and URL.
     links: Vec<(String, String)>,
     /// Pairs of NIP number and specification URL.
@@ -91,8 +83,9 @@ impl Notes {
     }
 }
 
-/// Serves the web UI's HTML and its sub-resources: live metrics at `/?activity`, filter parsing at
-/// `/?filter=`, and third-party scripts at `/?library=`.
+/// Serves the web UI's HTML and its sub-resources: live metrics at `/?activity`, the relay's
+/// description at `/?about`, input parsing at `/?filter=` and `/?method=`, and third-party scripts
+/// at `/?library=`.
 pub(super) fn respond<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> HttpResponse {
     if let Some(library) = request.uri().query().and_then(|query| LIBRARY.respond(query)) {
         return library;
@@ -100,7 +93,10 @@ pub(super) fn respond<B>(app: &AppState, http: &HttpState, request: &Request<B>)
     let mut response = if request.uri().query() == Some("activity") {
         let activity = ActivityView::new(app, http);
         content("application/json", serde_json::json!(activity).to_string().into())
-    } else if let Some(read) = request.uri().query().and_then(console::read_filter) {
+    } else if request.uri().query() == Some("about") {
+        let about = About::new(app, http, &app.policy.current());
+        content("application/json", serde_json::json!(about).to_string().into())
+    } else if let Some(read) = request.uri().query().and_then(console::read_input) {
         content("application/json", read.to_string().into())
     } else {
         document(app, http, request)
@@ -119,19 +115,22 @@ pub(super) fn respond<B>(app: &AppState, http: &HttpState, request: &Request<B>)
 fn document<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> HttpResponse {
     let (config, policy) = (&http.config, app.policy.current());
     let info = http.relay_info(&policy.moderation);
-    let icon = info.icon.as_deref().and_then(|icon| Some((icon, origin(icon)?)));
-    let (icon, icon_origin) = icon.unwrap_or_else(|| (&DEFAULT_ICON, "data:".to_owned()));
+    let about = About::new(app, http, &policy);
+    let mut image_sources = about.icon_source.clone();
+    // An administrator who changes the icon should see it without a reload.
+    if !config.admin.pubkeys.is_empty() && image_sources != EMBEDDED_IMAGES {
+        image_sources += &format!(" {EMBEDDED_IMAGES}");
+    }
     let nips = nip11::supported_nips(config, &policy.rules);
     let url = relay_url(config, request);
     let script = Script::of(config);
-    let security_policy = format!("{}; img-src {icon_origin}", script.security_policy(&url));
+    let security_policy = format!("{}; img-src {image_sources}", script.security_policy(&url));
     let page = Page {
         config,
-        name: info.name.as_deref().unwrap_or("zeolite"),
-        description: info.description.as_deref().unwrap_or_default(),
-        icon,
+        about,
+        image_sources,
+        now: clock::now().0,
         url,
-        terms: policy_summary::describe(config, &policy),
         links: links(&info),
         nips: nips.iter().map(|&nip| (format!("{nip:02}"), nip_url(nip))).collect(),
         activity: ActivityView::new(app, http),
@@ -147,14 +146,6 @@ fn document<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> HttpRe
     let security_policy = security_policy.try_into().expect("an origin is printable ASCII");
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, security_policy);
     response
-}
-
-/// Returns the origin of an HTTP(S) URL, if it is safe to put in a Content-Security-Policy.
-fn origin(url: &str) -> Option<String> {
-    let url: Uri = url.parse().ok()?;
-    let (scheme, host) = (url.scheme_str()?, url.authority()?.as_str());
-    let is_plain = host.chars().all(|c| c.is_ascii_alphanumeric() || ".-:".contains(c));
-    (is_plain && matches!(scheme, "http" | "https")).then(|| format!("{scheme}://{host}"))
 }
 
 /// Returns the `relay.urls` entry that best matches the request, by host and then by path. If none
@@ -216,15 +207,6 @@ fn format_duration(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn icon_url_cannot_inject_into_csp() {
-        assert_eq!(origin("https://a.example:8/i.png;b").unwrap(), "https://a.example:8");
-        for url in ["https://a;sandbox/", "https://*/", "https://a b/", "javascript://a/", "/i.png"]
-        {
-            assert_eq!(origin(url), None, "{url}");
-        }
-    }
 
     #[test]
     fn relay_url_prefers_config_and_falls_back_to_host_header() {

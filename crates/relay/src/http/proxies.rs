@@ -56,8 +56,11 @@ impl ClientsConfig {
     }
 }
 
-/// Parses an IP address, with or without a port.
+/// Parses an IP address, with or without a port. An IPv6 address may be in brackets either way.
 fn parse_address(text: &str) -> Option<IpAddr> {
+    if let Some(address) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
+        return address.parse().ok().map(IpAddr::V6);
+    }
     let parsed = text.parse::<IpAddr>().ok();
     parsed.or_else(|| text.parse::<std::net::SocketAddr>().ok().map(|socket| socket.ip()))
 }
@@ -82,6 +85,11 @@ mod tests {
             ("127.0.0.1", &["10.9.9.9, 10.1.2.3"], "10.9.9.9"),
             ("127.0.0.1", &["198.51.100.7, nonsense"], "127.0.0.1"),
             ("127.0.0.1", &["[2001:db8::1]:443"], "2001:db8::1"),
+            ("127.0.0.1", &["[2001:db8::1]"], "2001:db8::1"),
+            ("127.0.0.1", &["6.6.6.6, [2001:db8::1], 10.1.2.3"], "2001:db8::1"),
+            ("192.0.2.1", &["[2001:db8::1]"], "192.0.2.1"),
+            ("127.0.0.1", &["[2001:db8::1"], "127.0.0.1"),
+            ("127.0.0.1", &["[]"], "127.0.0.1"),
             ("127.0.0.1", &[""], "127.0.0.1"),
         ] {
             let mut headers = HeaderMap::new();

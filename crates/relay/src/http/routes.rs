@@ -5,7 +5,8 @@
 //! | `POST` with the media type of NIP-86 | `admin` |
 //! | `/cluster` | `cluster` |
 //! | `GET` with the header `Invite-Code` | `admin`, for the web UI |
-//! | `/metrics`, `/health` | `monitor` |
+//! | `/health` | `monitor` |
+//! | `/metrics` | `metrics_port`, which says where they are |
 //! | WebSocket handshake | `upgrade` |
 //! | `GET` that accepts the information document | `nip11` |
 //! | any other `GET` | `page` |
@@ -31,7 +32,7 @@ use tokio::time::timeout;
 use super::handshake::{Failure, Handshake};
 use super::upgrade::{Upgrade, start_upgrade};
 use super::{
-    HttpResponse, HttpState, content, empty, monitor, nip11, page, paths, text,
+    HttpResponse, HttpState, content, empty, metrics_port, nip11, page, paths, text,
     with_connection_close, with_cors,
 };
 use crate::conn::rate_limits::ClientInfo;
@@ -93,14 +94,14 @@ pub(super) async fn serve(
     }
 }
 
-/// The bandwidth limit for this request's response. `HEAD` and monitoring routes are exempt.
+/// The bandwidth limit for this request's response. `HEAD` and `/health` are exempt.
 fn send_limit(
     app: &AppState,
     http: &HttpState,
     peer: IpAddr,
     request: &Request<Incoming>,
 ) -> Option<Arc<SendLimit>> {
-    if request.method() == Method::HEAD || matches!(request.uri().path(), "/health" | "/metrics") {
+    if request.method() == Method::HEAD || request.uri().path() == "/health" {
         return None;
     }
     app.clients.send_limit(http.config.clients.client_ip(peer, request.headers()))
@@ -122,10 +123,7 @@ fn route(
         }
     };
     match (request.method(), request.uri().path()) {
-        (_, "/metrics") if !is_upgrade => {
-            monitor::forbidden_response(&http.config, peer, request.headers())
-                .unwrap_or_else(|| http.monitor.respond(request))
-        }
+        (_, "/metrics") if !is_upgrade => metrics_port::not_found(http.addrs.metrics),
         (_, "/health") if !is_upgrade => http.monitor.respond(request),
         (_, path) if !http.paths.contains(path) => {
             record_failure(Failure::UnlistedPath(path));

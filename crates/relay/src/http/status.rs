@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use zeolite_policy::RetentionRule;
 
 use self::retention_rules::ReportedRule;
-use super::HttpState;
+use super::{HttpState, metrics_port};
 use crate::admin::AccessSummary;
 use crate::ingest::plugin::PolicyRefusal;
 use crate::metrics::problems::Problem;
@@ -25,6 +25,9 @@ pub struct RelayStatus {
     pub uptime_s: u64,
     /// The relay's listen address, as a WebSocket URL.
     pub url: String,
+    /// Where the metrics are served, if anywhere.
+    #[serde(default)]
+    pub metrics_url: Option<String>,
     /// The reason that `/health` is failing, if it is.
     pub fault: Option<String>,
     pub clients: usize,
@@ -34,9 +37,8 @@ pub struct RelayStatus {
     /// machine, or a mirror that uploads members-only events.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// Who may read and write. `None` from older releases.
-    #[serde(default)]
-    pub access: Option<AccessSummary>,
+    /// Who may read and write.
+    pub access: AccessSummary,
     /// Settings whose value in the configuration file differs from the running value.
     #[serde(default)]
     pub unapplied_settings: Vec<String>,
@@ -52,41 +54,41 @@ pub struct RelayStatus {
     /// With a size limit, the age in seconds of the oldest evictable event, ignoring the oldest 1%.
     #[serde(default)]
     pub history_s: Option<u64>,
-    /// The size limit in force, and its use. `None` without a limit, and from older releases.
+    /// The size limit in force, and its use. `None` without a limit.
     #[serde(default)]
     pub size_limit: Option<SizeUsage>,
-    #[serde(default)]
-    retention: Option<Vec<ReportedRule>>,
+    retention: Vec<ReportedRule>,
 }
 
 impl RelayStatus {
-    /// The `[[retention]]` rules in force. `None` from older releases.
+    /// The `[[retention]]` rules in force. `None` if this release cannot read one of them.
     pub fn retention_rules(&self) -> Option<Vec<RetentionRule>> {
-        self.retention.as_ref()?.iter().map(ReportedRule::parse).collect()
+        self.retention.iter().map(ReportedRule::parse).collect()
     }
 }
 
 impl HttpState {
-    pub(crate) fn status(&self, app: &AppState, addr: std::net::SocketAddr) -> RelayStatus {
+    pub(crate) fn status(&self, app: &AppState) -> RelayStatus {
         self.check_problems(app);
         let history_since = app.journal.as_ref().and_then(|journal| journal.history_since());
         RelayStatus {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             process: std::process::id(),
             uptime_s: app.metrics.started.elapsed().as_secs(),
-            url: format!("{}://{addr}", self.config.tls.scheme()),
+            url: format!("{}://{}", self.config.tls.scheme(), self.addrs.clients),
+            metrics_url: self.addrs.metrics.map(metrics_port::url),
             fault: self.monitor.health_error(),
             clients: app.registry.len(),
             clients_max: app.registry.connections_max(),
             mirrors: self.mirrors.iter().map(MirrorSummary::new).collect(),
-            access: Some(self.admin.access()),
+            access: self.admin.access(),
             warnings: app.metrics.problems.warnings(),
             problems: app.metrics.problems.list(),
             unapplied_settings: Vec::new(),
             config_error: None,
             history_s: history_since.map(|since| clock::steady().0.saturating_sub(since.0)),
             size_limit: SizeUsage::current(&app.store, &app.policy, &app.metrics),
-            retention: Some(self.config.retention.iter().map(ReportedRule::new).collect()),
+            retention: self.config.retention.iter().map(ReportedRule::new).collect(),
             policy_refusals: Vec::new(),
         }
     }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use zeolite_policy::{PluginSource, Policy, client_group};
+use zeolite_plugin::PluginSource;
+use zeolite_policy::{Policy, client_group};
 use zeolite_proto::{EventId, EventRef, Outcome, PubKey, Reason, RelayMsg, Timestamp};
 use zeolite_websocket::push_text;
 
@@ -34,6 +36,10 @@ pub(crate) struct Origin {
     pub(crate) held_response: Option<Arc<HeldResponse>>,
 }
 
+/// Tells the author of a request to vanish that storing it has not erased anything.
+const UNKNOWN_URL: &str = "nothing was erased, because this relay does not know its own URL; the \
+    request takes effect when its operator sets relay.urls, and one for ALL_RELAYS works now";
+
 pub(crate) enum Source {
     Client {
         conn: Arc<Conn>,
@@ -43,6 +49,8 @@ pub(crate) enum Source {
         lookup_bytes: usize,
         /// Set if the client may not read this event, and so must not learn if it is a duplicate.
         is_hidden: bool,
+        /// Set for a request to vanish that is stored without taking effect.
+        is_ignored_request: bool,
         /// Released when the response is sent.
         _permit: OwnedSemaphorePermit,
     },
@@ -69,6 +77,7 @@ impl Source {
             cost_bytes: 0,
             lookup_bytes: 0,
             is_hidden: false,
+            is_ignored_request: false,
             _permit: permit,
         }
     }
@@ -88,11 +97,21 @@ pub(crate) enum SenderId {
 /// A source of event batches: another relay, a cluster node or an import.
 pub(crate) struct Upstream {
     kind: UpstreamKind,
+    /// Identifies the upstream in saved state, since its URL may contain a secret.
+    pub(super) url_hash: u64,
+    /// Each [`BackfillGuard`] holds a clone.
+    backfills: Arc<()>,
     signatures: SignatureStreak,
     /// Whether its events are exempt from `policy.authors_only` and the non-member quota.
     admits_all_authors: bool,
     /// The mirror's name if `policy.plugin` checks its events, or `None` if they skip the plugin.
     plugin_label: Option<Arc<str>>,
+}
+
+/// While this exists, the upstream's events are history that the operator has asked for, so the
+/// write budget does not ration them.
+pub(crate) struct BackfillGuard {
+    _counted: Arc<()>,
 }
 
 enum UpstreamKind {
@@ -162,12 +181,25 @@ impl Upstream {
     }
 
     fn new(kind: UpstreamKind) -> Self {
-        Self {
+        let mut upstream = Self {
             kind,
+            url_hash: 0,
+            backfills: Arc::default(),
             signatures: SignatureStreak::default(),
             admits_all_authors: false,
             plugin_label: None,
-        }
+        };
+        let digest = Sha256::digest(upstream.url());
+        upstream.url_hash = u64::from_be_bytes(std::array::from_fn(|at| digest[at]));
+        upstream
+    }
+
+    pub(crate) fn begin_backfill(&self) -> BackfillGuard {
+        BackfillGuard { _counted: Arc::clone(&self.backfills) }
+    }
+
+    pub(super) fn is_backfilling(&self) -> bool {
+        Arc::strong_count(&self.backfills) > 1
     }
 
     pub(crate) fn is_node(&self) -> bool {
@@ -205,7 +237,7 @@ pub(crate) struct MirrorBatch {
     outcomes: Mutex<Vec<Outcome>>,
     done: Option<oneshot::Sender<Vec<Outcome>>>,
     verification: Verification,
-    upstream: Arc<Upstream>,
+    pub(super) upstream: Arc<Upstream>,
     /// When another node admitted the events.
     admitted_at: Option<Timestamp>,
     /// The whole batch's share of the ingest queue, released on drop.
@@ -291,6 +323,10 @@ impl Origin {
         matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.is_node())
     }
 
+    pub(crate) fn is_import(&self) -> bool {
+        matches!(&self.source, Source::Mirror(batch, _) if matches!(batch.upstream.kind, UpstreamKind::Import))
+    }
+
     /// When another node admitted the event.
     pub(crate) fn admitted_at(&self) -> Option<Timestamp> {
         let Source::Mirror(batch, _) = &self.source else { return None };
@@ -340,7 +376,7 @@ impl Origin {
     pub(crate) fn group(&self) -> Option<SenderGroup> {
         match &self.source {
             Source::Client { conn, .. } => {
-                Some(SenderGroup::of(&client_group(conn.client.address).to_string()))
+                Some(SenderGroup::of(&client_group(conn.rate_limit_key()).to_string()))
             }
             Source::Mirror(batch, _) if batch.upstream.admits_all_authors => None,
             Source::Mirror(batch, _) => match &batch.upstream.kind {
@@ -421,7 +457,11 @@ impl Response {
         if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
             conn.on_accepted(origin.id, origin.author, origin.receipt.kind);
         }
+        let is_ignored = matches!(origin.source, Source::Client { is_ignored_request: true, .. });
         let outcome = match outcome {
+            Outcome::Stored | Outcome::Duplicate if is_ignored => {
+                Outcome::Blocked(Reason::blocked(UNKNOWN_URL))
+            }
             Outcome::Duplicate if is_hidden => Outcome::Stored,
             outcome => outcome.clone(),
         };

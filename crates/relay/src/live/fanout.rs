@@ -404,7 +404,8 @@ impl Fanout {
         mut has_event: impl FnMut() -> bool,
     ) {
         let view = event.view();
-        let to = self.private_kinds.cover(view.kind()).then(|| Recipients::new(view));
+        let is_private = self.private_kinds.cover(view.kind()) || view.is_unpublished();
+        let to = is_private.then(|| Recipients::new(view));
         let matcher = Matcher::new(view);
         let has_text = !self.searches.is_empty() && self.try_charge_tokenising(event, order);
         let document = Document::shared(view, &self.search_kinds);

@@ -9,21 +9,25 @@
 //! changed or added:                           prepared .................. starts
 //! ```
 //!
+//! A job is treated like an unchanged mirror, unless the reload changes what it may send or fetch.
+//!
 //! Mirrors keep the store open, so they must all stop before it can be reopened. Their pool is
 //! dropped then too, because its cached event state is only valid for the open store.
 
 use std::mem;
 
 use anyhow::Context;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use zeolite_mirror::{HostShare, Pool, Target};
+use zeolite_mirror::{HostShare, Pool, Settings, Target};
 
 use super::core_link::{CoreLink, Leases};
+use super::job::{Job, JobRequest, Privacy};
 use super::setup::{MirrorIdentity, MirrorSetup};
+use super::summary::MirrorSummary;
 use super::{MirrorStatus, MirroredStore};
 use crate::ingest::plugin::RecallCause;
 use crate::limits::{MIRROR_THREADS_STOP_TIMEOUT, MIRRORS_STOP_TIMEOUT};
@@ -38,6 +42,7 @@ pub(crate) struct MirrorSet {
     collector_runtime: Option<Runtime>,
     pool: Option<Pool>,
     running: Vec<RunningMirror>,
+    jobs: Vec<RunningJob>,
     leases: Leases,
     /// Tasks replaced by [`Self::update`], which must finish before their replacements start.
     stopping_mirrors: Vec<Task>,
@@ -55,6 +60,20 @@ struct RunningMirror {
     watcher: Task,
 }
 
+pub(crate) struct PreparedJob {
+    job: Job,
+    link: watch::Sender<CoreLink>,
+    runtime: Handle,
+}
+
+struct RunningJob {
+    process: u32,
+    privacy: Privacy,
+    status: MirrorStatus,
+    link: watch::Sender<CoreLink>,
+    run: Task,
+}
+
 struct Task {
     stop: CancellationToken,
     handle: JoinHandle<()>,
@@ -63,13 +82,74 @@ struct Task {
 impl MirrorSet {
     /// Blocks until no mirror references the core. Submissions then wait for [`Self::resume`].
     pub(crate) fn pause(&mut self) {
-        for mirror in &self.running {
-            mirror.link.send_modify(|link| link.lease = None);
+        for link in self.links() {
+            link.send_modify(|link| link.lease = None);
         }
         let leases = mem::take(&mut self.leases);
         if let Some(runtime) = &self.runtime {
             runtime.block_on(leases.revoke());
         }
+    }
+
+    fn links(&self) -> impl Iterator<Item = &watch::Sender<CoreLink>> {
+        let of_jobs = self.jobs.iter().map(|job| &job.link);
+        self.running.iter().map(|mirror| &mirror.link).chain(of_jobs)
+    }
+
+    /// Returns the runtime for this mirror, which is started if necessary.
+    fn runtime_for(&mut self, settings: &Settings) -> anyhow::Result<Handle> {
+        let runtime = match &mut self.runtime {
+            Some(runtime) => runtime,
+            empty => {
+                let runtime = supervisor::runtime("mirror", None);
+                empty.insert(runtime.context("cannot start the mirror runtime")?)
+            }
+        };
+        let runtime = match &mut self.collector_runtime {
+            _ if !settings.is_collector() => runtime,
+            Some(runtime) => runtime,
+            empty => {
+                let runtime = supervisor::background_runtime("collector");
+                empty.insert(runtime.context("cannot start the collector runtime")?)
+            }
+        };
+        Ok(runtime.handle().clone())
+    }
+
+    /// Prepares a job for a serving core. It must be passed to [`Self::start_job`] before any reload.
+    pub(crate) fn prepare_job(
+        &mut self,
+        core: &Core,
+        request: &JobRequest,
+    ) -> anyhow::Result<PreparedJob> {
+        let (link, linked) = watch::channel(self.leases.link(core));
+        let job = Job::prepare(request, core, linked)?;
+        Ok(PreparedJob { runtime: self.runtime_for(&job.status.settings)?, job, link })
+    }
+
+    /// Spawns `serve`, which must run the job and end soon after it.
+    pub(crate) fn start_job<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        PreparedJob { job, link, runtime }: PreparedJob,
+        serve: impl FnOnce(Job) -> F,
+    ) {
+        self.jobs.retain(|job| !job.run.handle.is_finished());
+        self.jobs.push(RunningJob {
+            process: job.process,
+            privacy: job.privacy.clone(),
+            status: job.status.clone(),
+            link,
+            run: Task { stop: job.stop.clone(), handle: runtime.spawn(serve(job)) },
+        });
+    }
+
+    /// The running jobs, for `status`.
+    pub(crate) fn job_summaries(&self) -> impl Iterator<Item = MirrorSummary> {
+        self.jobs.iter().filter(|job| !job.run.handle.is_finished()).map(|job| {
+            let mut summary = MirrorSummary::standalone(&job.status);
+            summary.name += &format!(" (job of process {})", job.process);
+            summary
+        })
     }
 
     /// While paused, keeps, adds and stops mirrors to match `setups`, and returns their statuses.
@@ -80,14 +160,8 @@ impl MirrorSet {
         setups: &[MirrorSetup],
         share: Option<HostShare>,
     ) -> anyhow::Result<Vec<MirrorStatus>> {
-        if self.runtime.is_none() && !setups.is_empty() {
-            let runtime = supervisor::runtime("mirror", None);
-            self.runtime = Some(runtime.context("cannot start the mirror runtime")?);
-        }
-        let collects = setups.iter().any(|setup| setup.settings.is_collector());
-        if self.collector_runtime.is_none() && collects {
-            let runtime = supervisor::background_runtime("collector");
-            self.collector_runtime = Some(runtime.context("cannot start the collector runtime")?);
+        for setup in setups {
+            self.runtime_for(&setup.settings)?;
         }
         let Some(runtime) = self.runtime.as_ref().map(|runtime| runtime.handle().clone()) else {
             return Ok(Vec::new());
@@ -115,6 +189,12 @@ impl MirrorSet {
             run.stop.cancel();
             self.stopping_mirrors.push(run);
             self.stopping_watchers.push(watcher);
+        }
+        let is_outdated =
+            |job: &mut RunningJob| job.privacy != Privacy::of(core.config(), &job.status.settings);
+        for RunningJob { run, .. } in self.jobs.extract_if(.., is_outdated) {
+            run.stop.cancel();
+            self.stopping_mirrors.push(run);
         }
         Ok(self.running.iter().map(|mirror| mirror.status.clone()).collect())
     }
@@ -180,8 +260,8 @@ impl MirrorSet {
     /// Connects the mirrors to a serving core. Blocks until those stopped by [`Self::update`] have
     /// exited, and then starts the new ones.
     pub(crate) fn resume(&mut self, core: &Core) {
-        for mirror in &self.running {
-            mirror.link.send_replace(self.leases.link(core));
+        for link in self.links() {
+            link.send_replace(self.leases.link(core));
         }
         self.join_stopping_tasks();
         self.start_signal.cancel();
@@ -189,15 +269,17 @@ impl MirrorSet {
 
     /// Stops all mirrors gracefully, releasing the core and store. The core must be stopped next.
     pub(crate) fn stop(&mut self) {
-        let mut links = Vec::new();
-        for RunningMirror { link, run, watcher, .. } in mem::take(&mut self.running) {
+        let links: Vec<_> = self.links().cloned().collect();
+        for link in &links {
             if let Some(lease) = &link.borrow().lease {
                 lease.app.ingest.recall.begin(RecallCause::MirrorsEnd);
             }
-            links.push(link);
+        }
+        for RunningMirror { run, watcher, .. } in mem::take(&mut self.running) {
             self.stopping_mirrors.push(run);
             self.stopping_watchers.push(watcher);
         }
+        self.stopping_mirrors.extend(self.jobs.drain(..).map(|job| job.run));
         self.join_stopping_tasks();
         for link in links {
             link.send_modify(|link| link.lease = None);

@@ -12,7 +12,7 @@ use zeolite_mirror::{Connector, LoginSigner, Mirror, Progress, Settings, Target}
 use zeolite_plugin::try_command;
 use zeolite_proto::{Kind, PubKey};
 
-use super::MirrorStatus;
+use super::{MirrorStatus, UploadView};
 use crate::config::{RawMirrorTable, Resolved};
 use crate::data_dir::access;
 use crate::data_dir::secret_key::SecretKey;
@@ -32,6 +32,7 @@ pub(super) struct MirrorIdentity {
     auth_pubkey: Option<PubKey>,
     /// The kinds that the mirror may download while authenticated. `None` means no restriction.
     authenticated_kinds: Option<BTreeSet<Kind>>,
+    upload_view: UploadView,
 }
 
 impl MirrorSetup {
@@ -42,13 +43,13 @@ impl MirrorSetup {
             probe_plugins(settings, &mut tried).with_context(|| format!("mirror.{at}"))?;
             let dialer = Dialer::load(settings, None).with_context(|| format!("mirror.{at}"))?;
             let auth_pubkey = dialer.key.as_ref().map(|key| key.pubkey());
-            let authenticated_kinds =
-                access::authenticated_kinds(&resolved.config, &resolved.extra)
-                    .filter(|_| auth_pubkey.is_some() && settings.dir.is_down());
+            let authenticated_kinds = access::authenticated_kinds(&resolved.config)
+                .filter(|_| auth_pubkey.is_some() && settings.dir.is_down());
             let identity = MirrorIdentity {
                 table: resolved.raw_mirror_table(at),
                 auth_pubkey,
                 authenticated_kinds,
+                upload_view: UploadView::in_relay(&resolved.config, settings),
             };
             Ok(Self { settings: settings.clone(), identity, dialer })
         };
@@ -75,8 +76,8 @@ pub(super) fn probe_plugins(
 /// The connector for an upstream, and the key for authenticating to it.
 #[derive(Clone)]
 pub(super) struct Dialer {
-    upstream: Connector,
-    key: Option<Arc<SecretKey>>,
+    pub(super) upstream: Connector,
+    pub(super) key: Option<Arc<SecretKey>>,
 }
 
 impl Dialer {

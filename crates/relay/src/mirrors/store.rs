@@ -5,7 +5,6 @@ mod initial_sync;
 mod submit_paced;
 mod submit_through_plugin;
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -13,17 +12,19 @@ use futures_util::future::Either;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 use zeolite_mirror::{
-    Horizon, LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings, stored_set,
+    Horizon, LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings,
 };
 use zeolite_plugin::revision;
 use zeolite_policy::Policy;
-use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, Prefix, Reason, Timestamp};
+use zeolite_proto::{
+    Event, EventId, Filter, Kind, Outcome, Prefix, PubKey, Reason, StorageLimit, Timestamp,
+};
 use zeolite_session::Publisher;
 use zeolite_store::{ReadError, Store};
 
 use self::initial_sync::{InitialBatch, InitialSync};
 use super::core_link::{CoreLink, Leases};
-use super::upload_feed;
+use super::{UploadView, upload_feed};
 use crate::config::Config;
 use crate::data_dir::access;
 use crate::ingest::plugin::MirrorPlugin;
@@ -45,6 +46,8 @@ pub struct MirroredStore {
     upstream: Arc<Upstream>,
     /// Skip signature verification for this upstream's events.
     is_trusted: bool,
+    /// The configured people, whose protected events (NIP-70) are kept as unpublished copies.
+    people: Arc<BTreeSet<PubKey>>,
     /// A relay serves whatever it stores, so it rejects unsigned events even from trusted sources.
     is_in_relay: bool,
     /// Set only for a collector inside a relay, which verifies signatures on its own threads.
@@ -57,6 +60,8 @@ pub struct MirroredStore {
     /// Tracks the initial sync. `None` when the upstream is another cluster node.
     initial_sync: Option<Arc<InitialSync>>,
     authenticated_kinds: Option<Arc<BTreeSet<Kind>>>,
+    /// A reload that changes this restarts the mirror.
+    upload_view: UploadView,
 }
 
 /// A batch of events that has been submitted to the ingest queue.
@@ -71,7 +76,7 @@ struct SubmittedBatch {
 impl MirroredStore {
     /// The rejection for an evicted event that the eviction watermark doesn't cover.
     pub(crate) const EVICTED: Reason =
-        Reason { prefix: Prefix::Blocked, text: Cow::Borrowed("removed here for lack of room") };
+        Reason::of_limit(StorageLimit::Retention, Prefix::Blocked, "removed here for lack of room");
 
     pub fn new(core: &Core, mirror: &Settings) -> Self {
         let url = mirror.url.url();
@@ -83,12 +88,19 @@ impl MirroredStore {
         let plugin = MirrorPlugin::of(mirror, Arc::clone(&core.inherited().policy_refusals));
         let is_bounded = upstream.uses_plugin() && core.role().is_relay();
         let authenticated_kinds = if core.role().is_relay() {
-            access::authenticated_kinds(core.config(), &core.app().extra)
+            access::authenticated_kinds(core.config())
         } else {
-            access::standalone_authenticated_kinds(core.config(), &core.app().extra, core.store())
+            access::standalone_authenticated_kinds(core.config(), core.store())
+        };
+        let upload_view = if core.role().is_relay() {
+            UploadView::in_relay(core.config(), mirror)
+        } else {
+            UploadView::standalone(core.config(), core.store(), mirror)
         };
         Self {
             authenticated_kinds: authenticated_kinds.map(Arc::new),
+            upload_view,
+            people: Arc::new(mirror.people.iter().copied().collect()),
             verifier: yields.then(Arc::default),
             down_plugin: mirror.down_plugin.clone(),
             plugin: plugin.map(Arc::new),
@@ -107,6 +119,7 @@ impl MirroredStore {
             inherited: core.inherited().clone(),
             upstream: Arc::new(upstream),
             is_trusted,
+            people: Arc::default(),
             is_in_relay: core.role().is_relay(),
             verifier: None,
             down_plugin: None,
@@ -114,6 +127,7 @@ impl MirroredStore {
             plugin_queue_permits: None,
             initial_sync: None,
             authenticated_kinds: None,
+            upload_view: UploadView::unrestricted(),
         }
     }
 
@@ -171,6 +185,15 @@ impl MirroredStore {
         }
     }
 
+    /// Whether this is a protected event of a configured person. The author has not published it
+    /// here, so it is kept as a backup that nobody else may read. Its signature is still verified.
+    fn keeps_for_author(&self, event: &Event) -> bool {
+        !self.is_trusted
+            && self.people.contains(&event.pubkey())
+            && !event.kind().is_ephemeral()
+            && event.view().is_protected()
+    }
+
     /// Checks and queues a batch. If this is cancelled, the caller must resubmit all the events.
     async fn submit_to(
         &self,
@@ -187,13 +210,14 @@ impl MirroredStore {
         if self.upstream.admits_all_authors() && policy.rules.authors_only {
             policy = Arc::new(policy.without_authors_only());
         }
-        let publisher = if self.is_trusted { Publisher::Trusted } else { Publisher::Carrier };
-        let gate = EventGate::new(config, publisher)
-            .with_policy(&policy, &self.store)
-            .with_extra(&app.extra);
+        let gate = |publisher| EventGate::new(config, publisher).with_policy(&policy, &self.store);
+        let (carrier_gate, trusted_gate) = (gate(Publisher::Carrier), gate(Publisher::Trusted));
         let mut rejections = Vec::with_capacity(events.len());
         let mut accepted = Vec::with_capacity(events.len());
         for event in events {
+            let is_unpublished = self.keeps_for_author(event);
+            let gate =
+                if self.is_trusted || is_unpublished { &trusted_gate } else { &carrier_gate };
             let checked = if app.policy.evicted.read().contains(&event.id()) {
                 Err(Outcome::Blocked(Self::EVICTED))
             } else if self.is_in_relay && !event.has_signature() {
@@ -206,14 +230,15 @@ impl MirroredStore {
                 Err(Outcome::Blocked(Reason::blocked("the event is too long")))
             };
             if checked.is_ok() {
-                accepted.push(event.clone());
+                accepted.push(if is_unpublished { event.unpublished() } else { event.clone() });
             }
             rejections.push(checked.err());
         }
         let verification =
             verification.select((0..events.len()).filter(|at| rejections[*at].is_none()));
         let sync = self.initial_sync.as_ref();
-        let initial = sync.and_then(|sync| sync.begin_batch(app, &policy, events, &rejections));
+        let initial = sync
+            .and_then(|sync| sync.begin_batch(app, &self.upstream, &policy, events, &rejections));
         let queued_outcomes =
             app.ingest.submit_mirrored(accepted, verification, &self.upstream, admitted_at).await;
         SubmittedBatch { rejections, queued_outcomes, initial }
@@ -239,7 +264,8 @@ impl LocalStore for MirroredStore {
         let mut bytes = 0;
         for id in ids {
             let event = snapshot.verified_by_id(id).map_err(failed)?;
-            let event = event.filter(|event| event.has_signature()).map(Event::from_stored);
+            let event =
+                event.filter(|event| self.upload_view.contains(*event)).map(Event::from_stored);
             bytes += event.as_ref().map_or(0, Event::record_bytes);
             found.push(event);
             if bytes >= bytes_max {
@@ -250,7 +276,7 @@ impl LocalStore for MirroredStore {
     }
 
     fn set(&self, filter: &Filter) -> Result<LocalSet, ReconcileError> {
-        stored_set(&self.store, filter, clock::now)
+        self.upload_view.set(&self.store, filter)
     }
 
     fn follow(&self, filter: Filter, events: mpsc::Sender<Vec<Event>>) {
@@ -258,6 +284,7 @@ impl LocalStore for MirroredStore {
         let followed = upload_feed::forward_stored(
             self.store.clone(),
             newest.subscribe(),
+            self.upload_view.clone(),
             filter.clone(),
             events.clone(),
         );
@@ -266,8 +293,14 @@ impl LocalStore for MirroredStore {
                 tracing::error!(%error, "cannot read new events to upload");
             }
         });
-        let feed = ephemeral_feed.subscribe();
-        tokio::spawn(upload_feed::forward_ephemeral(feed, Arc::clone(metrics), filter, events));
+        let (feed, view) = (ephemeral_feed.subscribe(), self.upload_view.clone());
+        tokio::spawn(upload_feed::forward_ephemeral(
+            feed,
+            Arc::clone(metrics),
+            view,
+            filter,
+            events,
+        ));
     }
 
     fn records(&self) -> Option<Records> {
@@ -298,8 +331,12 @@ impl LocalStore for MirroredStore {
         let link = self.link.borrow();
         let app = &link.lease.as_ref()?.app;
         // An initial sync sees all that doesn't fit, so that it can name a limit that would.
-        let watermark = app.policy.current().floor.filter(|_| !initial_sync.is_running(app));
+        let watermark = app.policy.current().watermark.filter(|_| !initial_sync.is_running(app));
         Some(Horizon::new(Arc::clone(&link.rules.retention), watermark))
+    }
+
+    fn is_members_only(&self) -> bool {
+        access::recorded_private_kinds(&self.store).is_none()
     }
 
     fn own_urls(&self) -> Vec<String> {
@@ -316,7 +353,7 @@ impl LocalStore for MirroredStore {
 
     fn begin_backfill(&self) -> Option<Box<dyn Send>> {
         let journal = self.link.borrow().lease.as_ref()?.app.journal.clone()?;
-        Some(Box::new(journal.begin_backfill()?))
+        Some(Box::new((journal.begin_backfill()?, self.upstream.begin_backfill())))
     }
 
     fn on_caught_up(&self) {

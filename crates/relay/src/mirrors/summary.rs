@@ -16,9 +16,8 @@ const NO_MESSAGES: &str = "private messages are not copied from relays that want
     next: set auth_key_file and auth_at = \"people\". To copy posts from members-only relays too, \
     also set auth.members_only = true";
 
-const PROTECTED_ADVICE: &str = "publish your own to this relay from your app; or, if you trust that \
-    relay, add a [[mirror]] table with its url, a filter for the authors, and trust = true. Set \
-    auth.members_only first, or anyone can read them here";
+const PROTECTED_ADVICE: &str = "to back them up, add a [[mirror]] table that lists their authors in \
+    people; only the authors can then read them here";
 
 /// One mirror's entry in the output of `status`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -125,7 +124,13 @@ impl MirrorSummary {
         let progress = mirror.progress.borrow().clone();
         let failures = progress.findings.iter().filter(|finding| finding.is_failure);
         let holds = progress.findings.iter().filter(|finding| {
-            matches!(finding.cause, Cause::HeldBack | Cause::UncheckedVersions | Cause::ShrunkList)
+            matches!(
+                finding.cause,
+                Cause::HeldBack
+                    | Cause::UncheckedVersions
+                    | Cause::MaybeWithdrawn
+                    | Cause::ShrunkList
+            )
         });
         let lacks_key =
             !mirror.settings.people.is_empty() && mirror.settings.auth_key_file.is_none();
@@ -133,11 +138,10 @@ impl MirrorSummary {
             _ if finding.is_failure => false,
             Cause::NotLive => misses_new_events(&progress),
             Cause::PrivateKinds => lacks_key,
-            Cause::Protected
-            | Cause::ProtectedThere
-            | Cause::InboxUnread
-            | Cause::MembersOnly
-            | Cause::PublicOnly => true,
+            Cause::Protected => mirror.settings.people.is_empty(),
+            Cause::ProtectedThere | Cause::InboxUnread | Cause::MembersOnly | Cause::PublicOnly => {
+                true
+            }
             _ => false,
         });
         // Unlike `progress.counts`, the findings include rejections from earlier runs.

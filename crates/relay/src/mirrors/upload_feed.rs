@@ -11,14 +11,16 @@ use tokio::sync::{broadcast, mpsc, watch};
 use zeolite_proto::{Event, Filter, Seq};
 use zeolite_store::{ReadError, SliceBudget, Store};
 
+use super::UploadView;
 use crate::metrics::Metrics;
 
 const BATCH_EVENTS_MAX: usize = 512;
 
-/// Tails the log and sends new events that match `filter`, until the receiver is dropped.
+/// Tails the log and sends new events in `view` that match `filter`, until the receiver is dropped.
 pub(super) async fn forward_stored(
     store: Store,
     mut newest: watch::Receiver<Seq>,
+    view: UploadView,
     filter: Filter,
     events: mpsc::Sender<Vec<Event>>,
 ) -> Result<(), ReadError> {
@@ -26,8 +28,9 @@ pub(super) async fn forward_stored(
     loop {
         let known = *newest.borrow_and_update();
         while sent < known {
-            let (store, filter) = (store.clone(), filter.clone());
-            let slice = tokio::task::spawn_blocking(move || read(&store, sent, known, &filter));
+            let (store, view, filter) = (store.clone(), view.clone(), filter.clone());
+            let slice =
+                tokio::task::spawn_blocking(move || read(&store, sent, known, &view, &filter));
             // A join error means that the relay is shutting down.
             let Ok(slice) = slice.await else { return Ok(()) };
             let (reached, found) = slice?;
@@ -47,12 +50,13 @@ fn read(
     store: &Store,
     after: Seq,
     through: Seq,
+    view: &UploadView,
     filter: &Filter,
 ) -> Result<(Seq, Vec<Event>), ReadError> {
     let budget = SliceBudget { events_max: BATCH_EVENTS_MAX, ..SliceBudget::UNLIMITED };
     let mut events = Vec::new();
     let reached = store.read_log(after, through, budget, &mut |_, event| {
-        if filter.matches(event) && event.has_signature() {
+        if filter.matches(event) && view.contains(event) {
             events.push(Event::from_stored(event));
         }
         true
@@ -60,10 +64,11 @@ fn read(
     Ok((reached, events))
 }
 
-/// Sends new ephemeral events that match `filter`, until the receiver is dropped.
+/// Sends new ephemeral events in `view` that match `filter`, until the receiver is dropped.
 pub(super) async fn forward_ephemeral(
     mut feed: broadcast::Receiver<Event>,
     metrics: Arc<Metrics>,
+    view: UploadView,
     filter: Filter,
     events: mpsc::Sender<Vec<Event>>,
 ) {
@@ -78,7 +83,7 @@ pub(super) async fn forward_ephemeral(
         let mut found = Vec::new();
         loop {
             match next {
-                Ok(event) if filter.matches(event.view()) && event.has_signature() => {
+                Ok(event) if filter.matches(event.view()) && view.contains(event.view()) => {
                     found.push(event)
                 }
                 Ok(_) => {}

@@ -11,7 +11,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-use zeolite_proto::{Event, EventRef, Filter, Seq, TagStr, Timestamp, Viewer};
+use zeolite_proto::{Event, EventRef, Filter, Seq, Timestamp, Viewer};
 use zeolite_store::{ReadError, Scan, ScanOptions, ScanState, SliceBudget, Store};
 
 use crate::data_dir::policy::PolicyState;
@@ -180,8 +180,7 @@ impl MergedScan {
 /// Checks the `expiration` tag (NIP-40), which [`EventRef::is_expired`] ignores for ephemeral
 /// events. A wallet that subscribes late must not receive an expired request.
 fn has_expired(event: EventRef<'_>, now: Timestamp) -> bool {
-    let Some(TagStr::Text(text)) = event.tag_value(b"expiration") else { return false };
-    String::from_utf8_lossy(text).parse().is_ok_and(|at| now >= Timestamp(at))
+    event.expiration_tag().is_some_and(|at| now >= at)
 }
 
 fn precedes(cached: Option<&Event>, stored: EventRef<'_>) -> bool {

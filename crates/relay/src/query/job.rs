@@ -293,6 +293,11 @@ impl Query {
         };
         subscription.backfill.set_ceiling(stored_seq);
         let hint = if complete && *eose_hint { EoseHint::Finish } else { EoseHint::None };
+        #[cfg(feature = "search")]
+        if matches!(scan, StoredScan::Search(scan) if scan.has_skipped_events()) {
+            let text = "the search index is catching up, so results may be missing; try again soon";
+            push_text(frames, |out| RelayMsg::Notice(text).encode(out));
+        }
         let eose = RelayMsg::Eose(&subscription.sub, hint);
         push_text(frames, |out| eose.encode(out));
         let attach = subscription.send_results(frames).then(|| FanoutInput::Attach {

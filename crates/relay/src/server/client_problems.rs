@@ -1,11 +1,12 @@
-//! Reports per-IP limits that hurt users, and proxies that defeat them or lock clients out.
+//! Reports the limits on writers that hurt users, and proxies that defeat them or lock clients out.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::AppState;
-use crate::ingest::DailyQuota;
+use crate::ingest::{DailyQuota, StoreBudget};
 use crate::metrics::problems::Condition;
+use crate::upkeep::retention::size_limit::limit_setting;
 
 pub(super) async fn run(app: Arc<AppState>, daily_quota: Option<Arc<DailyQuota>>) {
     loop {
@@ -14,6 +15,10 @@ pub(super) async fn run(app: Arc<AppState>, daily_quota: Option<Arc<DailyQuota>>
         let rejections = by_quota.into_iter().chain(app.clients.rejections(now));
         let (problems, lockouts) = (&app.metrics.problems, &app.lockouts);
         problems.set(Condition::QuotaRejectsUsers, rejections);
+        let budget = daily_quota.as_ref().and_then(|quota| quota.budget.as_ref());
+        let shortfall = budget.and_then(StoreBudget::shortfall);
+        let describe = |(text, bytes)| format!("{text}; {} would fit them", limit_setting(bytes));
+        problems.set(Condition::WriteBudgetSpent, shortfall.map(describe));
         let hiding = app.clients.hidden.tick(now).into_iter();
         problems
             .set(Condition::ProxyHidesClients, hiding.chain(lockouts.untrusted_proxy.tick(now)));

@@ -15,7 +15,7 @@ use zeolite_store::Store;
 
 use super::suspend::StoppedConn;
 use super::{InheritedState, Role};
-use crate::config::{Config, ExtraSettings, usable_memory};
+use crate::config::{Config, SignatureVerifier, usable_memory};
 use crate::conn::address_limiter::AddressLimiter;
 use crate::conn::hidden_ips::HiddenIpDetector;
 use crate::conn::lockout_detection::Lockouts;
@@ -39,7 +39,7 @@ use crate::upkeep::retention::{InitialSyncs, Journal};
 
 /// The state shared by connections, HTTP requests and mirrors. It keeps the store open.
 pub struct AppState {
-    pub(crate) extra: ExtraSettings,
+    pub(crate) signature_verifier: SignatureVerifier,
     pub(crate) session: Arc<SessionLimits>,
     pub(crate) store: Store,
     pub(crate) ingest: Ingest,
@@ -88,7 +88,6 @@ impl AppState {
     /// Leaves `search` unset. It is filled in when the indexer starts.
     pub(super) fn new(
         config: &Config,
-        extra: &ExtraSettings,
         role: Role,
         store: Store,
         inherited: &InheritedState,
@@ -127,7 +126,7 @@ impl AppState {
         let owners = config.admin.pubkeys.iter().filter(|_| config.policy.authors_only);
         let preloader = Preloader::new(Arc::clone(queue), &store, usable_memory::bytes());
         Ok(Self {
-            extra: extra.clone(),
+            signature_verifier: config.server.signature_verifier,
             session: Arc::new(config.session_limits()),
             store,
             ingest: Ingest::new(Arc::new(preloader), events_max, Arc::clone(metrics))

@@ -37,7 +37,7 @@
 //! | query workers | N | queries, counts, replays and reconciliations, one slice at a time |
 //! | members | 1, with `policy.follows_of` | its next check of the contact lists |
 //! | indexer | 1 if search is enabled, or up to 4 for a backlog; tantivy starts 3 more | its next commit |
-//! | retention | 1, if there are retention rules or members | its next pass, and newly stored events from non-members |
+//! | retention | 1, if there are retention rules or members | its next pass |
 //! | purge | 1 | bans whose events need to be removed |
 
 use std::cell::RefCell;
@@ -47,7 +47,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use crossbeam_channel::{Receiver, Sender, bounded, never, unbounded};
+use crossbeam_channel::{Receiver, Sender, bounded, never};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::RecentIds;
@@ -56,12 +56,12 @@ use zeolite_store::{Admitter, Committer, Store};
 
 use super::supervisor::Supervisor;
 use super::{AppState, InheritedState, OpenStore, Role};
-use crate::config::{Config, ExtraSettings};
-use crate::data_dir::retention_floor;
+use crate::config::Config;
+use crate::data_dir::watermark_file;
 use crate::ingest::plugin::{PluginContext, PluginThread, PolicyRefusals};
 use crate::ingest::{
-    self, AdmitterInput, AdmitterStage, CommitterInput, DailyQuota, FileGrowth, MembershipCheck,
-    Pool, Queue, Removals, ReorderBuffer, Replication, VerifierOutput, Verifiers,
+    self, AdmitterInput, AdmitterStage, BudgetSetup, CommitterInput, DailyQuota, FileGrowth,
+    MembershipCheck, Pool, Queue, Removals, ReorderBuffer, Replication, VerifierOutput, Verifiers,
 };
 use crate::limits::{
     ADMITTER_INBOX_BATCHES, CATCH_UP_BUFFER_BYTES_MAX, COMMITTER_INBOX_BATCHES, DIRECT_WRITES_MAX,
@@ -100,7 +100,6 @@ pub(super) struct Threads {
 /// left running after an error.
 pub(super) fn start(
     config: &Config,
-    extra: &ExtraSettings,
     role: Role,
     (store, admitter, committer): OpenStore,
     inherited: &InheritedState,
@@ -112,7 +111,7 @@ pub(super) fn start(
     let clock = DeletionClock::start(&store).context("read the store")?;
     let queue = ingest_queue(role, &store, pool_size);
     let (to_fanout, fanout_inbox) = mpsc::channel(FANOUT_INBOX_MESSAGES);
-    let app = AppState::new(config, extra, role, store, inherited, &queue, to_fanout)?;
+    let app = AppState::new(config, role, store, inherited, &queue, to_fanout)?;
     clear_outdated_watermark(&app)?;
     let contacts =
         ContactLists::load(&app.store, &app.policy).context("cannot read the contact lists")?;
@@ -124,12 +123,12 @@ pub(super) fn start(
         preloader: Arc::clone(&app.ingest.preloader),
         store: app.store.clone(),
         verifier: EventVerifier::default(),
-        setting: extra.server_signature_verifier,
+        setting: config.server.signature_verifier,
         deletions: Default::default(),
     });
 
     let (membership_check, non_member_events) = non_member_quota(&app)?.unzip();
-    let daily_quota = if role.is_relay() { DailyQuota::open(config).map(Arc::new) } else { None };
+    let daily_quota = daily_quota(config, &app).map(Arc::new);
 
     let mut stages = Stages { supervisor: &mut supervisor, config, role, pool_size, app: &app };
     let senders = stages.spawn_senders()?;
@@ -154,7 +153,7 @@ pub(super) fn start(
         queue,
         to_admitter.clone(),
         clock,
-        non_member_events,
+        (non_member_events, daily_quota.clone()),
         &inherited.evicted,
         grown,
     )?;
@@ -214,26 +213,41 @@ fn ingest_queue(role: Role, store: &Store, verifiers: usize) -> Arc<Queue> {
 /// the eviction watermark in that case, before it can reject anyone's events.
 fn clear_outdated_watermark(app: &AppState) -> anyhow::Result<()> {
     let rules = Arc::clone(&app.policy.current().rules);
-    retention_floor::announce_raised_limit(app.store.dir(), rules.retention.bytes_max);
-    if retention_floor::is_outdated(&app.store, &rules.retention).context("read the store")? {
-        app.policy.set_floor(None);
-        retention_floor::lift(app.store.dir());
+    watermark_file::announce_raised_limit(app.store.dir(), rules.retention.bytes_max);
+    if watermark_file::is_outdated(&app.store, &rules.retention).context("read the store")? {
+        app.policy.set_watermark(None);
+        watermark_file::lift(app.store.dir());
     }
     Ok(())
+}
+
+/// The daily quota, with the write budget if the store has a size limit.
+fn daily_quota(config: &Config, app: &AppState) -> Option<DailyQuota> {
+    let policy = Arc::clone(&app.policy.current());
+    let retention = &policy.rules.retention;
+    let Some((bytes_max, journal)) = retention.bytes_max.zip(app.journal.as_ref()) else {
+        return DailyQuota::open(config, None);
+    };
+    let setup = BudgetSetup {
+        bytes_max,
+        store: &app.store,
+        policy: &policy,
+        metrics: &app.metrics,
+        established: Arc::clone(&journal.established),
+        read_history: &|| journal.read_history(retention),
+    };
+    DailyQuota::open(config, Some(setup))
 }
 
 /// The admitter's and retention's halves of the non-member quota. `None` if anyone may write.
 fn non_member_quota(app: &AppState) -> anyhow::Result<Option<(MembershipCheck, NonMemberEvents)>> {
     let policy = app.policy.current();
     let Some(quota) = app.non_member_quota.clone() else { return Ok(None) };
-    // The quota limits how much can be queued in this channel.
-    let (stored, arrivals) = unbounded();
-    let list = NonMemberEvents::open(app.store.clone(), &policy, Arc::clone(&quota), arrivals)?;
+    let list = NonMemberEvents::open(app.store.clone(), &policy, Arc::clone(&quota))?;
     let membership_check = MembershipCheck::new(
         app.store.clone(),
         Arc::clone(&app.conversations),
         quota,
-        stored,
         Arc::clone(&list.file),
     );
     Ok(Some((membership_check, list)))
@@ -479,14 +493,14 @@ impl Stages<'_> {
             .start("members", move || contacts.watch(&store, &policy, &metrics.problems, &stop))
     }
 
-    /// The retention thread enforces the retention rules and the non-member quota. Send a message
+    /// The retention thread enforces the retention rules and the size limit. Send a message
     /// on the returned channel to start it.
     fn spawn_retention(
         &mut self,
         queue: Arc<Queue>,
         admitter: Sender<AdmitterInput>,
         clock: DeletionClock,
-        non_member_events: Option<NonMemberEvents>,
+        (non_member_events, daily_quota): (Option<NonMemberEvents>, Option<Arc<DailyQuota>>),
         handover: &Arc<EvictedIdsHandover>,
         grown: Receiver<()>,
     ) -> io::Result<Sender<()>> {
@@ -511,6 +525,7 @@ impl Stages<'_> {
             period: Duration::from_secs(config.store.retention_s),
             stop: self.stop_signal(),
             non_member_events: non_member_events.map(RefCell::new),
+            daily_quota,
             collected: CollectedAuthors::of(config),
             journal: app.journal.clone(),
             handover: Arc::clone(handover),

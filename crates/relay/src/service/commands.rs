@@ -53,6 +53,11 @@ impl ControlServer {
 }
 
 impl ControlClient {
+    /// Detaches the connection from this runtime, for a response that another one will stream.
+    pub(super) fn into_std(self) -> std::io::Result<std::os::unix::net::UnixStream> {
+        self.0.into_std()
+    }
+
     /// Sends the response, with a timeout that is shortened during shutdown.
     pub(super) async fn respond(
         mut self,

@@ -2,7 +2,7 @@
 //!
 //! Only the relay's user and root may use it; both can write the store anyway. A connection carries
 //! one request, and requests are answered one at a time. So a long import, which is many requests,
-//! continues through a reload or an upgrade.
+//! continues through a reload or an upgrade. Only a mirror job keeps its connection; see `job`.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -31,6 +31,7 @@ pub use crate::http::status::RelayStatus;
 pub use crate::ingest::plugin::PolicyRefusal;
 use crate::ingest::{Upstream, Verification};
 pub use crate::metrics::problems::{Problem, Severity};
+use crate::mirrors::JobRequest;
 pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};
 use crate::server::Core;
 use crate::system::identity::connect_in_store;
@@ -53,9 +54,10 @@ pub(super) enum Request {
     Delete {
         seqs: Vec<u64>,
         archived: Vec<String>,
-        /// The filters that selected the events, for the log. Older releases omit them.
+        /// The filters that selected the events, for the log.
         filters: Option<String>,
     },
+    Mirror(Box<JobRequest>),
 }
 
 /// A control socket client for the relay that is running on a store.
@@ -81,15 +83,14 @@ impl RunningRelay {
 
     /// Performs a zero-downtime upgrade, and returns a human-readable report.
     pub fn upgrade(&self) -> anyhow::Result<String> {
-        // Older releases don't persist that they are members-only, so do it for them.
-        let current = self.status().ok().and_then(|status| status.access);
-        if current.is_some_and(|current| current.read == Audience::Members) {
-            access::remember_members_only(&self.dir)?;
+        // Release 0.2.4 doesn't save this restriction, so do it here.
+        if self.status().is_ok_and(|status| status.access.write == Audience::Members) {
+            access::remember_authors_only(&self.dir)?;
         }
         self.send_request(&Request::Upgrade)
     }
 
-    /// Fetches the relay's status. Fails on a timeout, or if the relay is too old to support it.
+    /// Fetches the relay's status. Fails on a timeout.
     pub fn status(&self) -> anyhow::Result<RelayStatus> {
         ControlSocket::Relay.request_with_timeout(&self.dir, &Request::Status)
     }
@@ -117,14 +118,9 @@ impl RunningRelay {
         })
     }
 
-    /// Removes stored and archived events, blocking until that is committed.
-    pub fn delete(&self, seqs: &[Seq], archived: &[EventId]) -> anyhow::Result<()> {
-        self.delete_selected_by(&[], seqs, archived)
-    }
-
-    /// Like [`Self::delete`], and makes the relay log the filters that selected the events.
-    #[doc(hidden)]
-    pub fn delete_selected_by(
+    /// Removes stored and archived events, blocking until that is committed. The relay logs the
+    /// filters that selected them.
+    pub fn delete(
         &self,
         filters: &[Filter],
         seqs: &[Seq],
@@ -194,7 +190,7 @@ impl ControlSocket {
         exchange(channel, request)
     }
 
-    fn connect(self, dir: &Path) -> anyhow::Result<Channel> {
+    pub(super) fn connect(self, dir: &Path) -> anyhow::Result<Channel> {
         let socket = self.with_path(dir, connect_in_store).map(Channel);
         socket.with_context(|| format!("the {} has stopped; run the command again", self.owner()))
     }

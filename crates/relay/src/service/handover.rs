@@ -59,6 +59,8 @@ struct Hello {
 #[derive(Serialize, Deserialize)]
 struct HandoverOffer {
     listen: SocketAddr,
+    #[serde(default)]
+    metrics_addr: Option<SocketAddr>,
     db: PathBuf,
     has_control: bool,
     connections: usize,
@@ -74,6 +76,8 @@ struct TakeoverSignal {
 /// The listeners and connections that a process starts serving with.
 pub(super) struct Handover {
     pub(super) listener: TcpListener,
+    /// Where the old process served its metrics.
+    pub(super) metrics_addr: Option<SocketAddr>,
     pub(super) control: Option<UnixListener>,
     pub(super) connections: Vec<SuspendedConn>,
 }
@@ -137,12 +141,18 @@ impl Successor {
         &mut self,
         config: &Config,
         listener: &TcpListener,
+        metrics_addr: Option<SocketAddr>,
         control: Option<&UnixListener>,
         connections: &[SuspendedConn],
     ) -> anyhow::Result<()> {
         let channel = &mut self.channel;
-        let (listen, db, has_control) = (config.listen, config.db.clone(), control.is_some());
-        channel.send(&HandoverOffer { listen, db, has_control, connections: connections.len() })?;
+        channel.send(&HandoverOffer {
+            listen: config.listen,
+            metrics_addr,
+            db: config.db.clone(),
+            has_control: control.is_some(),
+            connections: connections.len(),
+        })?;
         channel.send_descriptor(listener)?;
         control.map(|control| channel.send_descriptor(control)).transpose()?;
         for SuspendedConn { socket, state } in connections {
@@ -210,7 +220,8 @@ impl Predecessor {
             check_store_format(&config.db)?;
             setup.identity = Identity::load(config)?;
         }
-        Ok(Handover { listener, control: control.map(Into::into), connections })
+        let control = control.map(Into::into);
+        Ok(Handover { listener, metrics_addr: offer.metrics_addr, control, connections })
     }
 
     /// Reports readiness, and blocks until the old process gives up the sockets.

@@ -16,9 +16,16 @@ use rustix::net::{
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-const PEER_EXITED: &str = "the other process ended without an answer";
+#[derive(Debug, thiserror::Error)]
+#[error("the other process ended without an answer")]
+struct PeerExited;
+
+/// Whether a send or receive failed because the other end has closed the connection.
+pub(super) fn is_peer_gone(error: &anyhow::Error) -> bool {
+    error.is::<PeerExited>()
+}
 
 pub(super) struct Channel(pub(super) UnixStream);
 
@@ -74,7 +81,7 @@ impl Channel {
 
 /// The async version of [`Channel::send`].
 pub(super) async fn send_async(
-    socket: &mut tokio::net::UnixStream,
+    socket: &mut (impl AsyncWrite + Unpin),
     message: &impl Serialize,
 ) -> anyhow::Result<()> {
     socket.write_all(&encode(message)?).await.map_err(explain_error)
@@ -82,7 +89,7 @@ pub(super) async fn send_async(
 
 /// The async version of [`Channel::receive`].
 pub(super) async fn receive_async<T: DeserializeOwned>(
-    socket: &mut tokio::net::UnixStream,
+    socket: &mut (impl AsyncRead + Unpin),
 ) -> anyhow::Result<T> {
     let length = socket.read_u64().await.map_err(explain_error)?;
     let mut json = Vec::new();
@@ -98,14 +105,14 @@ fn encode(message: &impl Serialize) -> anyhow::Result<Vec<u8>> {
 
 /// Parses a message, failing if it is shorter than its `length` prefix.
 fn decode<T: DeserializeOwned>(json: &[u8], length: u64) -> anyhow::Result<T> {
-    ensure!(json.len() as u64 == length, PEER_EXITED);
+    ensure!(json.len() as u64 == length, PeerExited);
     serde_json::from_slice(json).context("unknown message; the binaries may be different versions")
 }
 
 fn explain_error(error: io::Error) -> anyhow::Error {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
-            anyhow!(PEER_EXITED)
+            PeerExited.into()
         }
         ErrorKind::WouldBlock => anyhow!("the other process did not answer in time"),
         _ => error.into(),

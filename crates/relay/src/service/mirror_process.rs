@@ -91,7 +91,7 @@ impl Drop for StatusSocket {
 /// Replaces remedies that need a running relay, such as `reload` and `admin`.
 fn with_mirror_remedy(problem: Problem) -> Problem {
     let remedy = match problem.condition.as_str() {
-        "history_shrinking" | "flood_evicted" => {
+        "history_shrinking" | "write_budget_spent" => {
             "Raise `store.events_bytes_max` or narrow the filter, and restart the mirror."
                 .to_owned()
         }

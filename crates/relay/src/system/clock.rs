@@ -92,20 +92,20 @@ impl JumpFilter {
 /// The system clock may already be wrong at startup. If it is far ahead of the newest stored event,
 /// it is trusted only after `CLOCK_SETTLE_TIME`. Until then, time is extrapolated from that event.
 #[derive(Clone, Copy, Debug)]
-pub struct DeletionClock {
+pub(crate) struct DeletionClock {
     start: Instant,
     /// The latest plausible time at startup, based on the newest stored event.
     start_max: Option<Timestamp>,
 }
 
 impl DeletionClock {
-    pub fn start(store: &Store) -> Result<Self, ReadError> {
+    pub(crate) fn start(store: &Store) -> Result<Self, ReadError> {
         let newest = newest_until(store, now())?;
         let start_max = newest.map(|newest| newest.saturating_add(TRUSTED_CLOCK_GAP_MAX.as_secs()));
         Ok(Self { start: Instant::now(), start_max })
     }
 
-    pub fn now(&self) -> Timestamp {
+    pub(crate) fn now(&self) -> Timestamp {
         self.at(steady(), self.start.elapsed())
     }
 

@@ -40,7 +40,6 @@ static EXIT_LOCK_OWNER: AtomicUsize = AtomicUsize::new(0);
 
 /// While a thread holds this, a crash in another thread does not end the process. This keeps output from
 /// being cut off in mid-line. It polls, because a signal handler may not use a mutex.
-#[doc(hidden)]
 pub struct ExitLock(());
 
 impl ExitLock {
@@ -89,7 +88,7 @@ pub fn explain(exit_code: u8) {
 }
 
 /// Makes the crash handler re-raise the signal instead of exiting, to produce a core dump.
-pub fn leave_to_signal() {
+pub(crate) fn leave_to_signal() {
     EXIT_CODE.store(0, Ordering::Relaxed);
 }
 

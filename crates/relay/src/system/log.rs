@@ -2,7 +2,6 @@
 //! lines, and those that cannot be written (full disk, closed pipe, stuck reader) are dropped and
 //! counted.
 
-mod aliases;
 mod journal;
 
 use std::collections::HashMap;
@@ -86,7 +85,7 @@ impl Log {
         };
         self.formatter.reload(lines).expect("the subscriber is global");
         // Quieten the NATS client, which logs every connection attempt, and credentials at `trace`.
-        let levels = EnvFilter::new(format!("async_nats=error,{}", aliases::resolve(&config.log)));
+        let levels = EnvFilter::new(format!("async_nats=error,{}", config.log));
         self.filter.reload(levels).expect("the subscriber is global");
     }
 }
@@ -103,7 +102,7 @@ fn open(path: &Path) -> io::Result<File> {
     })
 }
 
-pub fn lost_lines() -> u64 {
+pub(crate) fn lost_lines() -> u64 {
     let dropped = DROPPED_LINES.get().map_or(0, ErrorCounter::dropped_lines);
     FAILED_LINES.load(Ordering::Relaxed) + dropped as u64
 }

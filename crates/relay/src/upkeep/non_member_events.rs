@@ -1,7 +1,5 @@
-//! Tracks the events stored by non-members, and chooses which to evict when over their quota.
-//!
-//! The largest [`SenderGroup`] loses its oldest events first. A flood from one IP address therefore
-//! evicts itself, rather than other people's messages to members.
+//! Keeps the list of non-members' events in step with the store, and puts them in order for eviction
+//! under the size limit, and for `freenonmemberquota`.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -9,42 +7,46 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use crossbeam_channel::Receiver;
-use zeolite_policy::{Fate, Policy, Retention};
+use bytesize::ByteSize;
+use zeolite_policy::{Policy, Retention, RetentionClass};
 use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use zeolite_store::{ReadError, Store};
 
 use crate::data_dir::non_member_file::{self, Entry, FILE, NonMemberFile, SenderGroup};
 use crate::ingest::{Charge, NonMemberQuota, Permanence};
-use crate::limits::{NON_MEMBER_HEADROOM_DIVISOR, NON_MEMBER_SWEEP_PERIOD, PURGE_BATCH_EVENTS};
+use crate::limits::{NON_MEMBER_SWEEP_PERIOD, PURGE_BATCH_EVENTS};
+use crate::system::clock;
 
-/// How long `status` reports an eviction.
-const PROBLEM_LIFETIME: Duration = Duration::from_secs(86_400);
+/// While the quota is rationed, sweeps may take 1/N of the time, so that deletions free it soon.
+const SWEEP_TIME_DIVISOR: u32 = 100;
+
+/// `freenonmemberquota` leaves 1/N of the quota in use.
+const TRIMMED_DIVISOR: u64 = 4;
 
 /// A stored non-member event, with its quota charge.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NonMemberEvent {
     pub(crate) seq: Seq,
     pub(crate) charge: Charge,
+    /// Its `created_at`, or the present if it is dated ahead, or may be a new, backdated gift wrap.
+    date: Timestamp,
 }
 
-/// A running relay's in-memory list of non-member events.
+/// The retention thread's half of the non-member quota.
 pub(crate) struct NonMemberEvents {
     store: Store,
-    quota: Arc<NonMemberQuota>,
-    /// New events from the admitter, which has already charged them to the quota.
-    pub(super) arrivals: Receiver<Vec<Charge>>,
-    charges: Vec<Charge>,
+    pub(super) quota: Arc<NonMemberQuota>,
     /// Replaced and deleted events. The caller wipes them from the archive, which has no quota.
     pub(super) gone: Vec<EventId>,
     pub(crate) file: Arc<NonMemberFile>,
-    swept_at: Instant,
-    /// When events were last evicted. Reset once mirrors may fetch them again.
-    removed_at: Option<Instant>,
-    /// The size that triggers eviction. It exceeds the quota only because of unevictable events.
-    bytes_limit: u64,
-    /// When the quota last forced an eviction, for `status`.
-    evicted_at: Option<Instant>,
+    last_sweep: Sweep,
+}
+
+struct Sweep {
+    at: Instant,
+    duration: Duration,
+    /// The store's last `Seq` and size. If neither has changed, no event has been removed.
+    store_state: Option<(Seq, u64)>,
 }
 
 impl NonMemberEvents {
@@ -53,82 +55,43 @@ impl NonMemberEvents {
         store: Store,
         policy: &Policy,
         quota: Arc<NonMemberQuota>,
-        arrivals: Receiver<Vec<Charge>>,
     ) -> anyhow::Result<Self> {
         let entries = non_member_file::read(store.dir()).with_context(|| format!("read {FILE}"))?;
         let LookupResult { found, gone } = look_up_non_member_events(&store, &entries, policy)?;
-        let charges: Vec<_> = found.iter().map(|found| found.charge).collect();
-        for charge in &charges {
-            quota.add(charge);
+        for found in found {
+            quota.add(found.charge);
         }
-        Ok(Self {
-            file: Arc::new(NonMemberFile::new(store.dir())),
-            store,
-            bytes_limit: quota.bytes_max,
-            quota,
-            arrivals,
-            charges,
-            gone,
-            swept_at: Instant::now(),
-            removed_at: None,
-            evicted_at: None,
-        })
+        let file = Arc::new(NonMemberFile::new(store.dir()));
+        let last_sweep = Sweep { at: Instant::now(), duration: Duration::ZERO, store_state: None };
+        Ok(Self { store, quota, gone, file, last_sweep })
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.quota.bytes()
-    }
-
-    /// Adds `arrived`, and any further events that are waiting in the channel.
-    pub(super) fn add(&mut self, mut arrived: Vec<Charge>) {
+    /// Releases the charges of removed events from time to time, and repairs the file.
+    pub(super) fn maintain(&mut self, policy: &Policy) -> Result<(), ReadError> {
+        let Sweep { at, duration, store_state } = self.last_sweep;
+        let is_urgent = (self.quota.is_rationed() || self.file.is_stale())
+            && at.elapsed() >= duration * SWEEP_TIME_DIVISOR
+            && store_state != Some(self.store_state()?);
+        if is_urgent || at.elapsed() >= NON_MEMBER_SWEEP_PERIOD {
+            self.sweep(policy)?;
+        }
         self.file.forget_appended();
-        arrived.extend(self.arrivals.try_iter().flatten());
-        if arrived.is_empty() {
-            return;
-        }
-        self.charges.extend(&arrived);
-        if self.file.is_stale() {
-            self.rewrite();
-        }
+        Ok(())
     }
 
-    /// Selects events to evict for the quota. The caller removes them and calls [`Self::on_evicted`].
-    pub(super) fn select_over_quota(
-        &mut self,
-        policy: &Policy,
-    ) -> Result<Vec<NonMemberEvent>, ReadError> {
-        self.add(Vec::new());
-        // A quota of 0 only rejects new events. It must not delete messages that were accepted earlier.
-        if self.quota.bytes_max == 0 || self.bytes() <= self.bytes_limit {
-            if self.swept_at.elapsed() >= NON_MEMBER_SWEEP_PERIOD {
-                self.sweep(policy)?;
-            }
-            return Ok(Vec::new());
-        }
-        let mut excess = self.sweep(policy)?;
-        let bytes_max = self.quota.bytes_max;
-        let slack = bytes_max / NON_MEMBER_HEADROOM_DIVISOR;
-        let mut bytes: u64 = self.charges.iter().map(|charge| charge.bytes).sum();
-        let mut count = 0;
-        while bytes > bytes_max - slack && count < excess.len() {
-            bytes -= excess[count].charge.bytes;
-            count += 1;
-        }
-        self.bytes_limit = bytes_max.max(bytes + slack);
-        if count > 0 {
-            self.evicted_at = Some(Instant::now());
-        }
-        excess.truncate(count);
-        Ok(excess)
+    fn store_state(&self) -> Result<(Seq, u64), ReadError> {
+        Ok((self.store.last_seq(), self.store.stored_bytes()?))
     }
 
-    /// The cause that `status` shows, if the quota has evicted events recently.
+    /// The cause that `status` shows once senders are limited to their shares.
     pub(super) fn problem(&self) -> Option<String> {
-        self.evicted_at.is_some_and(|at| at.elapsed() < PROBLEM_LIFETIME).then(|| {
+        let quota = &self.quota;
+        (quota.is_rationed() && quota.bytes_max > 0).then(|| {
             format!(
-                "non-members have filled their quota of {} bytes, so their oldest events were \
-                 evicted in the last day",
-                self.quota.bytes_max
+                "non-members use {} of their quota of {}, so events from those who have stored the \
+                 most are rejected",
+                ByteSize(quota.used_bytes()),
+                ByteSize(quota.bytes_max)
             )
         })
     }
@@ -136,57 +99,27 @@ impl NonMemberEvents {
     /// Drops entries whose event is gone or whose author has become a member. Returns the remaining
     /// evictable events, in eviction order.
     pub(super) fn sweep(&mut self, policy: &Policy) -> Result<Vec<NonMemberEvent>, ReadError> {
-        self.add(Vec::new());
+        let start = Instant::now();
+        let store_state = Some(self.store_state()?);
+        let entries = self.quota.entries();
         let LookupResult { found, gone } =
-            look_up_non_member_events(&self.store, &entries(&self.charges), policy)?;
+            look_up_non_member_events(&self.store, &entries, policy)?;
         self.gone.extend(gone);
-        let mut unseen: HashSet<_> = found.iter().map(|found| found.charge.entry.id).collect();
-        self.release(|charge| !unseen.remove(&charge.entry.id));
-        self.swept_at = Instant::now();
+        let kept: HashSet<_> = found.iter().map(|found| found.charge.entry.id).collect();
+        self.release(entries.iter().map(|entry| entry.id).filter(|id| !kept.contains(id)));
+        self.last_sweep = Sweep { at: Instant::now(), duration: start.elapsed(), store_state };
         Ok(sort_for_eviction(found))
     }
 
-    /// Records events that are about to be evicted, so that mirrors cannot bring them back.
-    pub(super) fn record_evictions(&mut self, going: &[NonMemberEvent]) {
-        for found in going {
-            self.quota.record_eviction(&found.charge);
+    /// Frees the quota of these events, and brings the file up to date.
+    pub(super) fn release(&self, ids: impl Iterator<Item = EventId>) {
+        let mut needs_rewrite = self.file.is_stale();
+        for id in ids {
+            self.quota.release(&id);
+            needs_rewrite = true;
         }
-        if !going.is_empty() {
-            self.removed_at = Some(Instant::now());
-        }
-    }
-
-    /// Lets mirrors refetch evicted events if half of the quota is free and nothing was evicted for
-    /// `delay`. Returns whether it did.
-    pub(super) fn clear_watermarks_after(&mut self, delay: Duration) -> bool {
-        let has_room = self.bytes() <= self.quota.bytes_max / 2;
-        let is_due = has_room && self.removed_at.take_if(|at| at.elapsed() >= delay).is_some();
-        if is_due {
-            self.quota.forget_removals();
-        }
-        is_due
-    }
-
-    pub(super) fn on_evicted(&mut self, removed: &[NonMemberEvent]) {
-        if !removed.is_empty() {
-            let ids: HashSet<_> = removed.iter().map(|found| found.charge.entry.id).collect();
-            self.release(|charge| ids.contains(&charge.entry.id));
-        }
-    }
-
-    fn release(&mut self, mut is_gone: impl FnMut(&Charge) -> bool) {
-        let count = self.charges.len();
-        for gone in self.charges.extract_if(.., |charge| is_gone(charge)) {
-            self.quota.release(&gone);
-        }
-        if self.charges.len() < count {
-            self.rewrite();
-        }
-    }
-
-    fn rewrite(&mut self) {
-        let written = self.file.rewrite(&entries(&self.charges));
-        if let Err(error) = &written {
+        self.file.forget_appended();
+        if needs_rewrite && let Err(error) = self.file.rewrite(&self.quota.entries()) {
             tracing::warn!(%error, "{FILE} could not be saved, so a restart may forget new entries");
         }
     }
@@ -199,17 +132,44 @@ pub(super) fn read_non_member_events(
     now: Timestamp,
 ) -> anyhow::Result<Vec<NonMemberEvent>> {
     let entries = non_member_file::read(store.dir()).with_context(|| format!("read {FILE}"))?;
-    let is_too_old = |event: EventRef<'_>| matches!(retention.fate(event, now), Fate::TooOld(_));
+    let is_too_old =
+        |event: EventRef<'_>| matches!(retention.fate(event, now), RetentionClass::TooOld(_));
     Ok(sort_for_eviction(look_up(store, &entries, retention, is_too_old)?.found))
 }
 
-fn entries(charges: &[Charge]) -> Vec<Entry> {
-    charges.iter().map(|charge| charge.entry).collect()
+/// Selects the events that `freenonmemberquota` removes. The group that holds the most always loses
+/// its latest arrival next, which takes back a flood and spares the messages from before it.
+pub(crate) fn select_to_free_quota(
+    store: &Store,
+    policy: &Policy,
+    quota: &NonMemberQuota,
+) -> Result<Vec<NonMemberEvent>, ReadError> {
+    let mut found = look_up_non_member_events(store, &quota.entries(), policy)?.found;
+    found.retain(|it| it.charge.entry.is_counted && it.charge.permanence != Permanence::Permanent);
+    let mut held = [0; SenderGroup::COUNT];
+    let mut ranked = Vec::with_capacity(found.len());
+    for event in found {
+        let group_bytes = &mut held[event.charge.entry.group.index()];
+        *group_bytes += event.charge.bytes;
+        ranked.push((*group_bytes, event));
+    }
+    ranked.sort_by_key(|(group_bytes, event)| Reverse((*group_bytes, event.seq)));
+
+    let mut bytes: u64 = held.iter().sum();
+    let mut selected = Vec::new();
+    for (_, event) in ranked {
+        if bytes <= quota.bytes_max / TRIMMED_DIVISOR {
+            break;
+        }
+        bytes -= event.charge.bytes;
+        selected.push(event);
+    }
+    Ok(selected)
 }
 
 #[derive(Default)]
 struct LookupResult {
-    /// The events that are still stored, without duplicates.
+    /// The events that are still stored, in order of arrival.
     found: Vec<NonMemberEvent>,
     /// Events that are not stored any more, if the store has an archive that may hold them.
     gone: Vec<EventId>,
@@ -221,25 +181,24 @@ fn look_up(
     retention: &Retention,
     is_left_out: impl Fn(EventRef<'_>) -> bool,
 ) -> Result<LookupResult, ReadError> {
+    let now = clock::steady();
     let mut all = LookupResult::default();
     for part in entries.chunks(PURGE_BATCH_EVENTS) {
         let snapshot = store.snapshot()?;
         for entry in part {
             match snapshot.by_id(&entry.id)? {
                 Some((_, event)) if is_left_out(event) => {}
-                Some((seq, event)) => {
-                    all.found.push(NonMemberEvent {
-                        seq,
-                        charge: Charge::new(event, entry.group, retention),
-                    });
-                }
+                Some((seq, event)) => all.found.push(NonMemberEvent {
+                    seq,
+                    charge: Charge::new(event, *entry, retention),
+                    date: if event.is_older(0, now) { event.created_at() } else { now },
+                }),
                 None if store.options().archive => all.gone.push(entry.id),
                 None => {}
             }
         }
     }
     all.found.sort_unstable_by_key(|found| found.seq);
-    all.found.dedup_by_key(|found| found.seq);
     Ok(all)
 }
 
@@ -251,49 +210,8 @@ fn look_up_non_member_events(
     look_up(store, entries, &policy.rules.retention, |event| policy.is_member(&event.pubkey()))
 }
 
-/// Sorts the evictable events so that the largest sender group always loses its oldest event next.
-/// The sort key is the size of an event's group once all of its older events are gone.
 fn sort_for_eviction(mut found: Vec<NonMemberEvent>) -> Vec<NonMemberEvent> {
     found.retain(|found| found.charge.permanence != Permanence::Permanent);
-    found.sort_unstable_by_key(|found| Reverse((found.charge.created_at, found.seq)));
-    let mut held = [0; SenderGroup::COUNT];
-    let mut ranked = Vec::with_capacity(found.len());
-    for event in found {
-        let group_bytes = &mut held[event.charge.entry.group.index()];
-        *group_bytes += event.charge.bytes;
-        ranked.push((*group_bytes, event));
-    }
-    ranked.sort_by_key(|(group_bytes, _)| *group_bytes);
-    ranked.into_iter().rev().map(|(_, event)| event).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use crossbeam_channel::never;
-    use zeolite_proto::EventParser;
-    use zeolite_store::Options;
-    use zeolite_testkit::Factory;
-
-    use super::*;
-
-    #[test]
-    fn evicted_event_is_accepted_again_once_quota_has_space() {
-        let dir = tempfile::tempdir().unwrap();
-        let (store, ..) = zeolite_store::open(dir.path(), Options::default()).unwrap();
-        let event = EventParser::new().parse(&Factory::unsigned(1).draft(0).at(1).json()).unwrap();
-        let group = SenderGroup::of("ws://upstream");
-        let charge = Charge::new(event.view(), group, &Retention::default());
-        let quota = Arc::new(NonMemberQuota::new(charge.bytes));
-        let mut list =
-            NonMemberEvents::open(store, &Policy::default(), Arc::clone(&quota), never()).unwrap();
-        list.record_evictions(&[NonMemberEvent { seq: Seq(1), charge }]);
-        let mut is_refused = || {
-            list.clear_watermarks_after(Duration::ZERO);
-            quota.has_removed(event.view(), group, Timestamp(1 << 30))
-        };
-        quota.add(&charge);
-        assert!(is_refused());
-        quota.release(&charge);
-        assert!(!is_refused());
-    }
+    found.sort_unstable_by_key(|found| (found.date, found.seq));
+    found
 }

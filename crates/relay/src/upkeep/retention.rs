@@ -7,30 +7,27 @@
 //! ```text
 //! thread ---------> Pass --> age rules
 //!   schedule          +----> eviction --> rank_scan   yields one rank's events in order
-//!   disk_pressure     |         +-------> ranker      looks up arrivals, floods and author activity
-//!   floor             |                     +-------> order, the pure ranking function
+//!   disk_pressure     |         +-------> ranker      looks up arrivals and author activity
+//!   watermark         |                     +-------> order, the pure ranking function
 //!   problems          +----> archive
-//!   history_span
+//!   history_span --> sample
 //! ```
 
 mod arrivals;
 mod disk_pressure;
 mod eviction;
-mod flood;
-mod flood_check;
 mod history_span;
 mod initial_syncs;
-#[doc(hidden)]
-pub mod intake;
+pub(crate) mod intake;
 mod journal;
 mod order;
 mod priority_keys;
 mod problems;
 mod rank_scan;
 mod ranker;
+mod sample;
 mod schedule;
-#[doc(hidden)]
-pub mod size_limit;
+pub(crate) mod size_limit;
 #[cfg(test)]
 mod tests;
 mod thread;
@@ -40,23 +37,20 @@ mod watermark;
 use std::time::Duration;
 
 use metrics::Counter;
-use zeolite_policy::{Fate, Retention};
+use zeolite_policy::{Retention, RetentionClass};
 use zeolite_proto::{EventRef, Seq, Timestamp};
 use zeolite_store::{
     ArchivePart, ArchiveWalk, ReadError, Scan, ScanState, SliceBudget, Store, event_bytes,
 };
 
 use self::disk_pressure::DiskSpace;
-use self::eviction::Evictor;
-pub(crate) use self::flood_check::FloodCheck;
+use self::eviction::{EvictionReason, Evictor};
 pub(crate) use self::initial_syncs::InitialSyncs;
 use self::journal::EvictionState;
-#[doc(hidden)]
 pub use self::journal::settle_arrivals;
 pub(crate) use self::journal::{ImportGuard, Journal};
 pub(crate) use self::priority_keys::CollectedAuthors;
 use self::priority_keys::PriorityKeys;
-use self::ranker::EvictionReason;
 pub(crate) use self::thread::RetentionThread;
 pub(crate) use self::watermark::EvictedIdsHandover;
 use super::members::ContactLists;
@@ -64,7 +58,7 @@ use super::non_member_events::{NonMemberEvent, read_non_member_events};
 use crate::config::Config;
 use crate::data_dir::exempt;
 use crate::data_dir::policy::PolicyState;
-use crate::data_dir::retention_floor::EvictableSize;
+use crate::data_dir::watermark_file::EvictableSize;
 use crate::limits::PURGE_BATCH_EVENTS;
 use crate::metrics::Metrics;
 
@@ -72,23 +66,14 @@ use crate::metrics::Metrics;
 const BATCH_BUDGET: SliceBudget =
     SliceBudget { events_max: PURGE_BATCH_EVENTS, time_max: Duration::from_millis(20) };
 
-/// Events exempt from the size limit are expected to take at most 1/N of that limit.
-const EXEMPT_SHARE_DIVISOR: u64 = 4;
-
 /// The inputs of one retention pass over a store.
 pub struct Pass<'a> {
     pub store: &'a Store,
     pub retention: &'a Retention,
-    /// Unused, and kept for backward compatibility.
-    pub from: Start,
     pub now: Timestamp,
     /// Set for a dry run, in which the caller counts events without removing them.
     pub is_dry: bool,
 }
-
-/// A placeholder kept for compatibility. [`Pass::run`] always starts at the oldest event.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Start(());
 
 /// Why a retention pass removes events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,7 +104,7 @@ pub struct Slice {
     pub archived: Vec<ArchivePart>,
     pub bytes: u64,
     /// The eviction watermark. Reject new events up to this `created_at`, as they'd be evicted too.
-    pub floor: Option<Timestamp>,
+    pub watermark: Option<Timestamp>,
 }
 
 /// A callback that removes (or counts) a possibly empty batch, and blocks until it is committed. No
@@ -147,9 +132,7 @@ pub struct Report {
     /// The size of the events that are exempt from the size limit, if there is one.
     pub exempt_bytes: Option<u64>,
     /// The eviction watermark: the `created_at` up to which this pass evicted events.
-    pub floor: Option<Timestamp>,
-    /// Unused, and kept for backward compatibility.
-    pub next: Start,
+    pub watermark: Option<Timestamp>,
     pub is_cut_short: bool,
 }
 
@@ -172,8 +155,14 @@ impl Report {
 }
 
 impl Slice {
+    /// The events in the order that the store takes them, which is last to first. A removal can span
+    /// several commits, so a kill in between must find the oldest events removed.
+    pub fn removal_stack(&self) -> Vec<Seq> {
+        self.seqs.iter().rev().copied().collect()
+    }
+
     fn new(cause: Cause) -> Self {
-        Self { cause, seqs: Vec::new(), archived: Vec::new(), bytes: 0, floor: None }
+        Self { cause, seqs: Vec::new(), archived: Vec::new(), bytes: 0, watermark: None }
     }
 
     pub fn events(&self) -> usize {
@@ -184,11 +173,6 @@ impl Slice {
         self.seqs.push(seq);
         self.bytes += event_bytes(event);
     }
-}
-
-/// The number of bytes by which exempt events exceed their expected share of the size limit.
-fn exempt_excess(retention: &Retention, exempt_bytes: u64) -> u64 {
-    retention.bytes_max.map_or(0, |max| exempt_bytes.saturating_sub(max / EXEMPT_SHARE_DIVISOR))
 }
 
 /// The inputs to a retention pass that differ between a running relay and the offline command.
@@ -261,7 +245,6 @@ impl PassRunner<'_, '_> {
         }
         Ok(self.expire_archive()?
             && self.enforce_size_limit(&mut context, age_checked_through)?
-            && self.evict_deletion_floods(&mut context)?
             && self.evict_for_disk_space(&mut context)?)
     }
 
@@ -293,7 +276,7 @@ impl PassRunner<'_, '_> {
         let mut scan = Scan::of_everything(store, &[filter]);
         self.remove_batches(Cause::Rule(at), |slice, _| {
             let state = scan.slice(now, BATCH_BUDGET, &mut |seq, event| {
-                if retention.fate(event, now) == Fate::TooOld(at) {
+                if retention.fate(event, now) == RetentionClass::TooOld(at) {
                     slice.push(seq, event);
                 }
                 true
@@ -314,7 +297,7 @@ impl PassRunner<'_, '_> {
         let mut bytes = 0;
         loop {
             let reached = store.read_log(after, through, BATCH_BUDGET, &mut |_, event| {
-                if matches!(retention.fate(event, now), Fate::TooOld(_)) {
+                if matches!(retention.fate(event, now), RetentionClass::TooOld(_)) {
                     bytes += event_bytes(event);
                 }
                 true
@@ -365,20 +348,13 @@ impl PassRunner<'_, '_> {
         self.evict(context, EvictionReason::Limit, &needed)
     }
 
-    /// Evicts floods of deletion requests, whose commits each copy much of the tombstone table.
-    fn evict_deletion_floods(&mut self, context: &mut Context<'_>) -> anyhow::Result<bool> {
-        let excess = exempt_excess(self.pass.retention, self.report.exempt_bytes.unwrap_or(0));
-        let needed = |evicted: u64| Ok(excess.saturating_sub(evicted));
-        Ok(excess == 0 || self.evict(context, EvictionReason::DeletionFlood, &needed)?)
-    }
-
     fn evict_for_disk_space(&mut self, context: &mut Context<'_>) -> anyhow::Result<bool> {
         let store = self.pass.store;
         let allowance = context.disk_eviction_budget;
         if allowance == 0 || !DiskSpace::of(store).is_low() {
             return Ok(true);
         }
-        // Cap the pass, or steady arrivals could keep it running with stale flood data.
+        // Cap the pass, or steady arrivals could keep it running forever.
         let allowance = allowance.min(DiskSpace::of(store).pass_bytes_max());
         let needed = |evicted: u64| {
             Ok(DiskSpace::of(store).shortfall().min(allowance.saturating_sub(evicted)))

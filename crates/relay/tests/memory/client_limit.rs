@@ -19,6 +19,7 @@ fn with_relay(test: impl FnOnce(&RelayEndpoint, &[String])) {
     let (_, authors) = filled_store(dir.path());
     let mut config = Config { db: dir.path().into(), ..Config::default() };
     config.listen.set_port(0);
+    config.metrics.listen = Some(config.listen);
     config.server.client_memory_bytes_max = BYTES_MAX;
     // Few workers, because a running scan's memory is accounted for only after its time slice.
     config.query.worker_threads = Some(2);

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The workspace crates that each crate may depend on, not counting dev-dependencies.
-const ALLOWED_DEPS: [(&str, &[&str]); 21] = [
+const ALLOWED_DEPS: [(&str, &[&str]); 20] = [
     ("cpu", &[]),
     ("proto", &["zeolite-cpu", "zeolite-filter-index"]),
     ("bip340-batch", &["zeolite-cpu"]),
@@ -66,7 +66,6 @@ const ALLOWED_DEPS: [(&str, &[&str]); 21] = [
             "zeolite-relay",
         ],
     ),
-    ("live", &["zeolite-proto", "zeolite-filter-index"]),
     (
         "db",
         &[
@@ -75,14 +74,14 @@ const ALLOWED_DEPS: [(&str, &[&str]); 21] = [
             "zeolite-store",
             "zeolite-client",
             "zeolite-mirror",
-            "zeolite-live",
+            "zeolite-filter-index",
         ],
     ),
     ("loadgen", &["zeolite-proto", "zeolite-websocket"]),
     ("testkit", &[]),
 ];
 
-const SANS_IO_CRATES: [&str; 10] = [
+const SANS_IO_CRATES: [&str; 9] = [
     "cpu",
     "proto",
     "bip340-batch",
@@ -92,12 +91,11 @@ const SANS_IO_CRATES: [&str; 10] = [
     "reconcile",
     "websocket",
     "policy",
-    "live",
 ];
 
 /// The modules of `relay`, top layer first. Non-test code may import only from later entries.
 const RELAY_MODULES: [&str; 19] = [
-    "service", "instance", "jobs", "http", "client", "admin", "cluster", "mirrors", "server",
+    "cli", "service", "instance", "http", "client", "admin", "cluster", "mirrors", "server",
     "upkeep", "query", "ingest", "live", "conn", "data_dir", "metrics", "system", "config",
     "limits",
 ];

@@ -20,7 +20,6 @@ const ACYCLIC_CRATES: &[&str] = &[
     "cpu",
     "db",
     "filter-index",
-    "live",
     "mirror",
     "policy",
     "session",

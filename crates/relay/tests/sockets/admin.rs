@@ -340,3 +340,56 @@ fn reported_pubkeys_are_ranked_by_reporter_count_until_banned() {
     command(&relay, "banpubkey", json!([pubkey(6)]));
     assert_eq!(command(&relay, "listreportedpubkeys", json!([])), json!([impostor]));
 }
+
+#[test]
+fn dismissal_covers_only_the_current_reports_about_that_person() {
+    let relay = relay(configure);
+    let (mut client, mut factory) = (relay.client(), Factory::new(1));
+    let note = factory.note(5, TIME, "reported");
+    client.publish(&note);
+    let tags =
+        json!([["e", note["id"], "spam"], ["p", pubkey(5), "spam"], ["p", pubkey(6), "spam"]]);
+    client.publish(&factory.draft(0).kind(1984).tags(tags).build());
+    let entry = |person| json!({"pubkey": pubkey(person), "reason": "spam", "reporters": 1});
+
+    command(&relay, "dryrun", json!(["dismissreports", pubkey(6)]));
+    command(&relay, "dismissreports", json!([pubkey(5)]));
+    assert_eq!(command(&relay, "listreportedpubkeys", json!([])), json!([entry(6)]));
+    assert_eq!(command(&relay, "listeventsneedingmoderation", json!([]))[0]["id"], note["id"]);
+
+    command(&relay, "dismissreports", json!([pubkey(6)]));
+    client.publish(&factory.draft(1).kind(1984).tags(json!([["p", pubkey(5), "spam"]])).build());
+    assert_eq!(command(&relay, "listreportedpubkeys", json!([])), json!([entry(5)]));
+    assert!(command_error(&relay, "dismissreports", json!(["npub1"])).contains("a public key"));
+}
+
+#[test]
+fn attached_lists_are_read_after_the_request_and_cannot_change_anything() {
+    let relay = relay(configure);
+    let lists = json!([{"method": "listdisallowedkinds"}, {"method": "allowkind", "params": [7]}]);
+    let body = json!({"method": "disallowkind", "params": [7], "lists": lists}).to_string();
+    let (_, response) = post(&relay, &nip98_token(&relay, ADMIN, &body), &body);
+    assert_eq!(response["lists"][0], json!({"result": [7]}));
+    assert!(response["lists"][1]["error"].is_string(), "{response}");
+    assert_eq!(command(&relay, "listdisallowedkinds", json!([])), json!([7]));
+
+    let (status, response) = post(&relay, &nip98_token(&relay, NON_ADMIN, &body), &body);
+    assert_eq!((status, &response["lists"]), (403, &Value::Null));
+}
+
+#[test]
+fn lists_of_reports_say_when_they_are_cut_short() {
+    let relay = relay(configure);
+    let (mut client, mut factory) = (relay.client(), Factory::new(1));
+    let reports: Vec<_> = (0..=5_000)
+        .map(|number| factory.draft(0).kind(1984).tag(&["n", &number.to_string()]).build())
+        .collect();
+    for (reports, is_cut_short) in [(&reports[1..], false), (&reports[..1], true)] {
+        reports.chunks(250).for_each(|chunk| client.publish_all(chunk));
+        for method in ["listreportedpubkeys", "listeventsneedingmoderation"] {
+            let body = json!({"method": method}).to_string();
+            let (_, response) = post(&relay, &nip98_token(&relay, ADMIN, &body), &body);
+            assert_eq!(response["message"].is_string(), is_cut_short, "{response}");
+        }
+    }
+}

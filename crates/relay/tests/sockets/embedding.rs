@@ -10,9 +10,10 @@ use rustix::process::{Signal, getpid, kill_process};
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::{LocalSet, spawn_blocking, yield_now};
+use zeolite_proto::{EventParser, Outcome};
+use zeolite_relay::cli::control::RunningRelay;
 use zeolite_relay::config::{self, Config};
 use zeolite_relay::server::{Core, Role};
-use zeolite_relay::service::control::RunningRelay;
 use zeolite_relay::{Monitor, service, start, start_async};
 use zeolite_testkit::{Factory, PATIENCE, RelayEndpoint, WsClient, eventually, temp_dir};
 
@@ -75,8 +76,54 @@ fn relay_starts_serves_and_stops_in_every_runtime_context() {
         let (addr, relay) = start(config_in(dir.path())).unwrap();
         assert_eq!(stored(addr), [note]);
         drop(relay);
-        drop(Core::start(&config_in(dir.path()), 0).unwrap());
+        drop(Core::start(&config_in(dir.path()), Role::Mirror).unwrap());
     });
+}
+
+#[test]
+fn publish_applies_the_rules_and_delivers_the_event() {
+    let dir = temp_dir();
+    let mut config = config_in(dir.path());
+    config.policy.kinds_denied.insert(zeolite_proto::Kind(7));
+    let plugin = r#"while read -r line; do
+        case $line in *spam*) action=reject ;; *) action=accept ;; esac
+        id=${line#*'"id":"'}; printf '{"id":"%.64s","action":"%s"}\n' "$id" $action
+    done"#;
+    config.policy.plugin = Some(plugin.to_owned());
+    let (addr, mut relay) = start(config.clone()).unwrap();
+    let mut subscriber = client(addr);
+    assert!(subscriber.query("all", &json!({"kinds": [1, 7, 20_000]})).is_empty());
+    let publish = |relay: &Core, event: &Value| {
+        let event = EventParser::new().parse(&event.to_string()).unwrap();
+        // This runtime has neither timers nor IO, like an executor other than tokio.
+        Builder::new_current_thread().build().unwrap().block_on(relay.publish(event))
+    };
+
+    let mut factory = Factory::new(1);
+    let note = factory.note(0, TIME, "hello");
+    let mut forged = factory.note(0, TIME, "forged");
+    forged["sig"] = note["sig"].clone();
+    assert_eq!(publish(&relay, &forged), Outcome::BAD_SIGNATURE);
+    for rejected in [
+        factory.draft(0).kind(7).build(),
+        factory.draft(0).tag(&["-"]).build(),
+        factory.note(0, TIME, "spam"),
+    ] {
+        assert!(matches!(publish(&relay, &rejected), Outcome::Blocked(_)), "{rejected}");
+    }
+    let ephemeral = factory.draft(0).kind(20_000).at(zeolite_testkit::now()).build();
+    assert_eq!(publish(&relay, &ephemeral), Outcome::Ephemeral);
+    subscriber.expect(json!(["EVENT", "all", ephemeral]));
+    assert_eq!(publish(&relay, &note), Outcome::Stored);
+    assert_eq!(relay.store().snapshot().unwrap().committed_seq().unwrap().0, 1);
+    subscriber.expect(json!(["EVENT", "all", note]));
+    assert_eq!(publish(&relay, &note), Outcome::Duplicate);
+
+    drop(subscriber);
+    relay.stop();
+    assert_eq!(publish(&relay, &factory.note(0, TIME, "late")), Outcome::Failed);
+    let (addr, _relay) = start(config).unwrap();
+    assert_eq!(stored(addr), [note]);
 }
 
 #[test]
@@ -100,7 +147,7 @@ fn failed_start_releases_the_store_in_every_runtime_context() {
         let moderation = dir.path().join("moderation.json");
         std::fs::write(&moderation, "no JSON").unwrap();
         fails(config_in(dir.path()), "moderation.json");
-        assert!(Core::start_as(&config_in(dir.path()), Role::Mirror).is_err());
+        assert!(Core::start(&config_in(dir.path()), Role::Mirror).is_err());
         std::fs::remove_file(moderation).unwrap();
 
         let (addr, _relay) = start(config_in(dir.path())).unwrap();
@@ -109,11 +156,23 @@ fn failed_start_releases_the_store_in_every_runtime_context() {
     });
 }
 
+#[test]
+fn embedded_relay_serves_no_metrics_unless_asked() {
+    let dir = temp_dir();
+    let (addr, _relay) = start(config_in(dir.path())).unwrap();
+    let response = RelayEndpoint::new(addr).get("/metrics", "");
+    assert!(response.starts_with("HTTP/1.1 404"), "{response}");
+    assert!(response.contains("only if metrics.listen is set"), "{response}");
+}
+
 #[tokio::test]
 async fn relays_of_one_process_are_independent() {
     let dirs = [temp_dir(), temp_dir()];
-    let (first, first_relay) = start(config_in(dirs[0].path())).unwrap();
-    let (second, _second_relay) = start(config_in(dirs[1].path())).unwrap();
+    let [(first, first_relay), (second, _second_relay)] = dirs.each_ref().map(|dir| {
+        let mut config = config_in(dir.path());
+        config.metrics.listen = Some(config.listen);
+        start(config).unwrap()
+    });
     publish(first, "first");
     assert_eq!(RelayEndpoint::new(first).metric("zeolite_events_received_total"), 1);
     assert_eq!(RelayEndpoint::new(second).metric("zeolite_events_received_total"), 0);

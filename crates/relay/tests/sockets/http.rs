@@ -41,12 +41,8 @@ fn each_route_returns_the_expected_status_and_content() {
         &["<h1>Test &#60;relay&#62;</h1>"],
     );
     assert_response(&relay.get("/health", ""), "200", &["ok"]);
-    assert_response(&relay.get("/metrics", ""), "200", &["zeolite_events_received_total 0"]);
-    assert_response(
-        &relay.get("/metrics", "X-Forwarded-For: 10.0.0.1\r\n"),
-        "403",
-        &["metrics.listen"],
-    );
+    assert_response(&relay.metrics(), "200", &["zeolite_events_received_total 0"]);
+    assert_response(&relay.get("/metrics", ""), "404", &["metrics are served at"]);
     assert_response(&relay.get("/elsewhere", ""), "404", &[]);
     let post = "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
     assert_response(&relay.http(post), "405", &[]);
@@ -170,11 +166,7 @@ fn metrics_count_events_by_outcome() {
 fn process_and_store_metrics_have_plausible_values() {
     let relay = relay(|_| {});
     let version = concat!("zeolite_build_info{version=\"", env!("CARGO_PKG_VERSION"), "\"} 1");
-    assert_response(
-        &relay.get("/metrics", ""),
-        "200",
-        &[version, "TYPE process_cpu_seconds_total counter"],
-    );
+    assert_response(&relay.metrics(), "200", &[version, "TYPE process_cpu_seconds_total counter"]);
     for (series, range) in [
         ("process_start_time_seconds", TIME..=now()),
         ("process_open_fds", 5..=relay.metric("process_max_fds")),

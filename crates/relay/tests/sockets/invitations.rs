@@ -329,9 +329,36 @@ fn banned_member_cannot_return_and_its_codes_stop_working() {
     await_announcements(&relay, BOB, &[8_000, 8_001]);
     command(&relay, "unbanpubkey", json!([pubkey(BOB)]));
     assert!(!is_member(&relay, BOB));
-    assert_joins(&relay, BOB, &code);
+    assert_eq!(join(&relay, BOB, &code), INVALID_CODE);
+    assert_joins(&relay, BOB, &new_code(&relay));
     command(&relay, "unallowpubkey", json!([pubkey(BOB)]));
     assert!(!is_member(&relay, BOB));
+}
+
+#[test]
+fn removal_closes_the_code_from_an_administrators_app_and_the_app_gets_a_new_one() {
+    for method in ["unallowpubkey", "banpubkey"] {
+        let relay = relay(configure);
+        let code = requested_code(&relay, ADMIN);
+        assert_joins(&relay, BOB, &code);
+        command(&relay, method, json!([pubkey(BOB)]));
+        assert_eq!(join(&relay, CAROL, &code), INVALID_CODE, "{method}");
+        assert_joins(&relay, CAROL, &requested_code(&relay, ADMIN));
+    }
+}
+
+#[test]
+fn leaving_closes_no_code_but_a_later_ban_closes_every_code_that_the_key_used() {
+    let relay = relay(configure);
+    let codes = [new_code(&relay), new_code(&relay)];
+    for code in &codes {
+        assert_joins(&relay, BOB, code);
+        assert!(leave(&mut client_as(&relay, &[BOB]), BOB).0);
+    }
+    assert_joins(&relay, CAROL, &codes[0]);
+    command(&relay, "banpubkey", json!([pubkey(BOB)]));
+    codes.iter().for_each(|code| assert_eq!(join(&relay, DAVE, code), INVALID_CODE));
+    assert!(is_member(&relay, CAROL));
 }
 
 #[test]

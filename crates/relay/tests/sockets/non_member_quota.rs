@@ -1,4 +1,4 @@
-//! Non-members' events on an allowlist relay share one storage quota, and are evicted first.
+//! Non-members' events on an allowlist relay share one storage quota. A size limit evicts them first.
 
 use serde_json::{Value, json};
 use zeolite_relay::config::Config;
@@ -14,6 +14,7 @@ const NON_MEMBER: usize = 30;
 const ONE_TIME_KEYS: usize = 1_000;
 
 const QUOTA: usize = 1 << 20;
+const QUOTA_FULL: &str = "rate-limited: this relay has no room for more events from non-members";
 
 fn configure_private(config: &mut Config) {
     members_only::configure(config);
@@ -57,6 +58,16 @@ fn is_stored(client: &mut WsClient, event: &Value) -> bool {
     count(client, &json!({"ids": [id_of(event)]})) == 1
 }
 
+/// Returns the events that were accepted. The others must be rate-limited.
+fn accepted_of(client: &mut WsClient, events: Vec<Value>) -> Vec<Value> {
+    let is_accepted = |event: &Value| {
+        let (is_accepted, text) = client.try_publish(event).unwrap();
+        assert!(is_accepted || text.starts_with("rate-limited:"), "{text}");
+        is_accepted
+    };
+    events.into_iter().filter(is_accepted).collect()
+}
+
 #[test]
 fn gift_wrap_flood_displaces_at_most_a_tenth_of_a_full_store() {
     let bytes_max = 2 << 20;
@@ -77,7 +88,7 @@ fn gift_wrap_flood_displaces_at_most_a_tenth_of_a_full_store() {
     }
     assert!(stored_bytes(&relay) > bytes_max - bytes_max / 16);
 
-    client_as(&relay, &[NON_MEMBER]).publish_all(&gift_wraps(0..60));
+    accepted_of(&mut client_as(&relay, &[NON_MEMBER]), gift_wraps(0..60));
     eventually("the store fits", || stored_bytes(&relay) <= bytes_max);
     // A tenth of the limit holds ten notes, or three wraps.
     assert!(count(&mut bob, &json!({"kinds": [1]})) >= notes - 10);
@@ -92,12 +103,12 @@ fn non_member_events_are_evicted_before_older_member_events() {
         config.store.events_bytes_max = Some(2 << 20);
         config.store.retention_s = 1;
     });
-    client_as(&relay, &[NON_MEMBER]).publish_all(&gift_wraps(0..15));
+    client_as(&relay, &[NON_MEMBER]).publish_all(&gift_wraps(0..9));
     let mut bob = client_as(&relay, &[BOB]);
-    bob.publish_all(&notes_of_bob(75, 20_000));
+    bob.publish_all(&notes_of_bob(85, 20_000));
     eventually("the store fits", || stored_bytes(&relay) <= 2 << 20);
-    assert_eq!(count(&mut bob, &json!({"kinds": [1]})), 75);
-    assert!((1..15).contains(&count(&mut bob, &json!({"kinds": [1059]}))));
+    assert_eq!(count(&mut bob, &json!({"kinds": [1]})), 85);
+    assert!((1..9).contains(&count(&mut bob, &json!({"kinds": [1059]}))));
 }
 
 #[test]
@@ -108,32 +119,45 @@ fn wraps_mentions_and_open_kinds_share_one_quota_without_a_size_limit() {
         |number| factory.draft(ONE_TIME_KEYS + number).kind(10_002).padded_to(8_000).build();
     let relay_lists: Vec<_> = (0..200).map(&mut relay_list).collect();
     let mentions: Vec<_> = (0..200).map(|number| mention(number, TIME + number)).collect();
-    for events in [gift_wraps(0..30), relay_lists, mentions] {
-        relay.client().publish_all(&events);
-        eventually("the quota holds", || stored_bytes(&relay) <= QUOTA);
-    }
-    assert!(stored_bytes(&relay) > QUOTA / 2, "only the excess is removed");
-    eventually("the metrics tell", || {
-        relay.metric("zeolite_retention_removed_total{rule=\"strangers\"}") > 0
-            && relay.metric("zeolite_stranger_bytes") == stored_bytes(&relay) as u64
+    let mut client = relay.client();
+    let all = [gift_wraps(0..3), relay_lists[..20].to_vec(), mentions, relay_lists[20..].to_vec()];
+    let accepted = accepted_of(&mut client, all.concat());
+    assert!((QUOTA / 2..QUOTA * 6 / 10).contains(&stored_bytes(&relay)));
+    assert!(accepted[3..].iter().all(|event| is_stored(&mut client, event)));
+    eventually("the metric tells", || {
+        relay.metric("zeolite_stranger_bytes") == stored_bytes(&relay) as u64
     });
 }
 
 #[test]
-fn flood_evicts_only_events_from_its_own_ip() {
+fn flood_from_one_ip_evicts_nothing_and_leaves_space_for_others() {
     if skips_without_loopback_range() {
         return;
     }
     let relay = relay(accept_mentions);
-    let early = mention(0, TIME);
-    relay.client_at("127.0.0.2").unwrap().publish(&early);
-    relay.client_at("127.0.0.3").unwrap().publish_all(&gift_wraps(0..50));
-    eventually("the quota holds", || stored_bytes(&relay) <= QUOTA);
-    assert!(is_stored(&mut relay.client(), &early));
+    let mut friend = relay.client_at("127.0.0.2").unwrap();
+    let messages: Vec<_> = (0..4).map(|number| mention(number, TIME)).collect();
+    friend.publish_all(&messages[..2]);
+    let spam = accepted_of(&mut relay.client_at("127.0.0.3").unwrap(), gift_wraps(0..50));
+    assert!(spam.len() < 10);
+    friend.publish_all(&messages[2..]);
+    assert!(messages.iter().all(|message| is_stored(&mut friend, message)));
 }
 
 #[test]
-fn mirror_obeys_the_quota_and_does_not_restore_evicted_events() {
+fn flood_from_many_ips_never_exceeds_the_quota() {
+    if skips_without_loopback_range() {
+        return;
+    }
+    let relay = relay(accept_mentions);
+    for (host, wrap) in (2..).zip(gift_wraps(0..30)) {
+        accepted_of(&mut relay.client_at(&format!("127.0.0.{host}")).unwrap(), vec![wrap]);
+    }
+    assert!((QUOTA * 9 / 10..=QUOTA).contains(&stored_bytes(&relay)));
+}
+
+#[test]
+fn mirror_obeys_the_quota() {
     let upstream = relay(|_| {});
     let mentions: Vec<_> = (0..200).map(|number| mention(number, TIME + number)).collect();
     upstream.client().publish_all(&mentions);
@@ -142,18 +166,13 @@ fn mirror_obeys_the_quota_and_does_not_restore_evicted_events() {
         let url = zeolite_mirror::RelayAddress::parse(&upstream.url).unwrap();
         config.mirror = vec![zeolite_mirror::Settings { url, audit_s: 1, ..Default::default() }];
     });
-    let mut client = relay.client();
-    let removed = "zeolite_retention_removed_total{rule=\"strangers\"}";
-    eventually("the newest are copied", || is_stored(&mut client, &mentions[199]));
-    // The series appears once the retention thread has started.
-    let has_evicted = || relay.find_metric(removed).is_some_and(|events| events > 0);
-    eventually("the quota holds", || has_evicted() && stored_bytes(&relay) <= QUOTA);
+    eventually("its share is copied", || stored_bytes(&relay) > QUOTA / 2);
     // Any NIP-77 job from now on comes from one of the mirror's periodic resyncs.
     let comparisons = || upstream.metric("zeolite_jobs_total{kind=\"reconcile\"}");
     let before = comparisons();
     eventually("the mirror compares again", || comparisons() >= before + 3);
-    assert!(is_stored(&mut client, &mentions[199]));
-    assert!(relay.core().store().last_seq().0 <= 200, "no event was stored twice");
+    assert!(stored_bytes(&relay) < QUOTA * 6 / 10);
+    assert_eq!(relay.core().store().last_seq().0, count(&mut relay.client(), &json!({})));
 }
 
 #[test]
@@ -169,9 +188,10 @@ fn quota_survives_restarts_and_exempts_events_that_predate_it() {
         let relay = relay_in(dir.path(), configure_private);
         let mut non_member = client_as(&relay, &[NON_MEMBER]);
         // Resending a stored event must not charge it to the non-member quota.
-        non_member.publish_all(&earlier[..10]);
-        non_member.publish_all(&gift_wraps(first..first + 12));
-        eventually("the quota holds", || stored_bytes(&relay) <= earlier_bytes + QUOTA);
+        accepted_of(&mut non_member, earlier[..10].to_vec());
+        let accepted = accepted_of(&mut non_member, gift_wraps(first..first + 12));
+        assert_eq!(accepted.is_empty(), first > 0);
+        assert!(stored_bytes(&relay) <= earlier_bytes + QUOTA);
         let mut bob = client_as(&relay, &[BOB]);
         assert!(earlier.iter().all(|wrap| is_stored(&mut bob, wrap)));
         relay.stop();
@@ -181,13 +201,12 @@ fn quota_survives_restarts_and_exempts_events_that_predate_it() {
 #[test]
 fn events_stop_counting_towards_the_quota_when_their_author_joins() {
     let relay = relay(accept_mentions);
-    let first = mention(0, TIME);
-    relay.client().publish(&first);
+    accepted_of(&mut relay.client(), (0..100).map(|number| mention(number, TIME)).collect());
+    let wrap = gift_wraps(0..1).remove(0);
+    assert_rejected(&mut relay.client(), &wrap, QUOTA_FULL);
     crate::admin::command(&relay, "allowpubkey", json!([pubkey(NON_MEMBER)]));
-    let member_bytes = stored_bytes(&relay);
-    relay.client().publish_all(&gift_wraps(0..30));
-    eventually("the quota holds", || stored_bytes(&relay) <= member_bytes + QUOTA);
-    assert!(is_stored(&mut relay.client(), &first));
+    relay.client().publish(&mention(100, TIME));
+    eventually("the quota is free", || relay.client().try_publish(&wrap).unwrap().0);
 }
 
 #[test]
@@ -208,11 +227,13 @@ fn requests_to_vanish_by_fresh_keys_are_bounded_and_a_former_member_can_still_va
         let (is_accepted, text) = client.try_publish(&request(ONE_TIME_KEYS + number)).unwrap();
         (!is_accepted).then_some(text)
     });
-    assert_eq!(refusal.unwrap(), "restricted: this relay has no room for more events like this");
+    assert_eq!(refusal.unwrap(), QUOTA_FULL);
     assert!(stored_bytes(&relay) <= QUOTA / 2 + 10_000);
     client.publish(&request(NON_MEMBER));
     assert!(!is_stored(&mut client, &note));
-    client.publish(&mention(0, TIME + 2));
+    if !skips_without_loopback_range() {
+        relay.client_at("127.0.0.2").unwrap().publish(&mention(0, TIME + 2));
+    }
 }
 
 #[test]
@@ -228,9 +249,9 @@ fn replaced_lists_of_a_non_member_do_not_fill_the_archive() {
         (0..count).map(version).collect()
     };
     relay.client().publish_all(&versions(BOB, 3));
-    relay.client().publish_all(&versions(NON_MEMBER, 400));
+    accepted_of(&mut relay.client(), versions(NON_MEMBER, 400));
     let archived = || relay.metric("zeolite_archived_events") as usize;
-    eventually("the archive is bounded", || (2..2 + QUOTA / 8_000).contains(&archived()));
+    eventually("the archive is bounded", || (2..2 + QUOTA / 2 / 8_000).contains(&archived()));
 }
 
 #[test]

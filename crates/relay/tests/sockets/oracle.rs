@@ -37,6 +37,12 @@ fn expected_ok(outcome: OracleOutcome) -> (bool, &'static str) {
     }
 }
 
+/// Whether the event is a request to vanish from another relay, which a client may not publish.
+fn is_for_another_relay(event: &Value) -> bool {
+    let url = event["tags"][0][1].as_str().unwrap_or_default();
+    event["kind"] == 62 && url != "ALL_RELAYS" && !url.to_lowercase().contains("relay.example")
+}
+
 fn request(verb: &str, sub: &str, filters: &[Value]) -> Value {
     let mut message = vec![json!(verb), json!(sub)];
     message.extend_from_slice(filters);
@@ -68,6 +74,11 @@ fn sequential_requests_match_the_oracle() {
         let mut ephemeral = HashSet::new();
         for _ in 0..150 {
             let event = universe.event(rng);
+            if is_for_another_relay(&event) {
+                let (is_accepted, reason) = client.try_publish(&event).unwrap();
+                assert!(!is_accepted && reason.starts_with("blocked: "), "{event}: {reason}");
+                continue;
+            }
             let outcome = match oracle.publish(&event, NOW) {
                 OracleOutcome::Ephemeral if !ephemeral.insert(event["id"].to_string()) => {
                     OracleOutcome::Duplicate
@@ -118,7 +129,9 @@ fn final_state_after_concurrent_publishing_matches_the_oracle() {
         let mut clients: Vec<_> = (0..3).map(|_| relay.client()).collect();
         let mut waiting = vec![HashSet::new(); clients.len()];
         for event in &universe.shuffled(200, rng) {
-            oracle.publish(event, NOW);
+            if !is_for_another_relay(event) {
+                oracle.publish(event, NOW);
+            }
             let at = rng.random_range(0..clients.len());
             clients[at].send(&json!(["EVENT", event]));
             waiting[at].insert(event["id"].to_string());

@@ -13,7 +13,7 @@ const PRIVILEGED: usize = 3;
 const PUBLISHER: usize = 4;
 
 /// A kind that these tests add to the default private kinds.
-const DRAFT: u16 = 31_234;
+const DRAFT: u16 = 30_024;
 
 fn private_relay() -> (TestRelay, Factory) {
     let mut factory = Factory::new(7);
@@ -196,6 +196,11 @@ fn private_events_are_seen_by_their_authors_and_recipients_only() {
         (DRAFT, &[], Visibility::Nothing),
         (DRAFT, &[THIRD_PARTY], Visibility::Nothing),
         (DRAFT, &[AUTHOR], Visibility::AllButUnfilteredSet),
+        (78, &[], Visibility::Nothing),
+        (1_234, &[RECIPIENT], Visibility::Nothing),
+        (30_078, &[RECIPIENT], Visibility::Nothing),
+        (30_078, &[AUTHOR], Visibility::AllButUnfilteredSet),
+        (31_234, &[THIRD_PARTY], Visibility::Nothing),
         (1, &[], Visibility::All),
     ] {
         let (relay, mut factory) = private_relay();

@@ -271,7 +271,7 @@ fn connection_limit_uses_the_forwarded_ip_behind_a_proxy() {
 
 /// Returns the name and labels of every `zeolite_` series in `/metrics`.
 fn metric_series(relay: &TestRelay) -> BTreeSet<String> {
-    let page = relay.get("/metrics", "");
+    let page = relay.metrics();
     let lines = page.lines().filter(|line| line.starts_with("zeolite_"));
     lines.map(|line| line.rsplit_once(' ').unwrap().0.to_owned()).collect()
 }

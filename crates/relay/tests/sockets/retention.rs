@@ -127,8 +127,9 @@ fn oldest_events_are_evicted_above_the_size_limit() {
     relay.client().publish(&first[0]);
 }
 
-/// Limits the store to 1 MiB, and runs retention every second.
+/// Limits the store to 1 MiB, and runs retention every second. The write budget doesn't apply.
 fn set_size_limit(config: &mut Config) {
+    config.clients.exempt = vec!["127.0.0.1".parse().unwrap()];
     config.store.events_bytes_max = Some(1 << 20);
     config.store.retention_s = 1;
 }

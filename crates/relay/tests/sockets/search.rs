@@ -112,3 +112,19 @@ fn relay_serves_with_search_off_and_with_an_unwritable_index() {
     assert_eq!(relay.client().query("q", &json!({"search": "tea"})), notes);
     relay.await_metric("zeolite_search_lag_events", 2);
 }
+
+#[test]
+fn client_is_told_if_the_index_is_too_far_behind_to_search_every_event() {
+    let (dir, mut factory) = (temp_dir(), Factory::new(1));
+    relay_in(dir.path(), |config| config.search.enabled = false).stop();
+    std::fs::write(dir.path().join("store/search"), "not a folder").unwrap();
+    let relay = relay_in(dir.path(), long_timeout);
+    let mut client = relay.client();
+    let text = "tea ".repeat(15_000);
+    for at in 0..300 {
+        client.publish(&factory.note(0, TIME + at, &text));
+    }
+    client.send(&json!(["REQ", "q", {"search": "coffee"}]));
+    assert_eq!(client.recv()[0], "NOTICE");
+    assert!(client.until_eose("q").is_empty());
+}

@@ -32,6 +32,7 @@ pub(crate) fn relay(configure: impl FnOnce(&mut Config)) -> TestRelay {
 pub(crate) fn relay_in(dir: &Path, configure: impl FnOnce(&mut Config)) -> TestRelay {
     let mut config = Config::default();
     config.listen.set_port(0);
+    config.metrics.listen = Some(config.listen);
     config.db = dir.join("store");
     config.store.map_bytes = 1 << 30;
     configure(&mut config);

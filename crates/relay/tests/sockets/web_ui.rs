@@ -33,7 +33,14 @@ fn web_ui_describes_the_access_and_retention_rules() {
         pubkey(0)
     );
     for (settings, sentences) in [
-        ("", &["Everyone.", "No time limit.", "(kinds 4, 1059, 21059): only their authors"][..]),
+        (
+            "",
+            &[
+                "Everyone.",
+                "No time limit.",
+                "(kinds 4, 78, 1059, 1234, 21059, 30078, 31234): only their authors",
+            ][..],
+        ),
         ("policy.authors_only = true\nauth.required = true", &["Members, after logging in."]),
         ("policy = { kinds = [1, 7], kinds_denied = [7] }", &["Accepted: kind 1."]),
         ("policy = { kinds_denied = [7], work_bits_min = 9 }", &["Refused: kind 7.", "9 bits"]),
@@ -41,6 +48,28 @@ fn web_ui_describes_the_access_and_retention_rules() {
         (&retention, &["Events by some authors: no time limit.", "Events of kind 7: 7 days."]),
     ] {
         assert_page_contains(&relay_with(settings), sentences);
+    }
+}
+
+#[test]
+fn retention_rules_without_an_effect_are_left_out() {
+    let kept = format!("retention = [{{ authors = ['{}'] }}]", pubkey(0));
+    let others = "Others: until space runs out; the oldest are removed first.";
+    for (settings, expected) in [
+        (kept.clone(), json!(["No time limit."])),
+        (
+            format!("{kept}\nstore.events_bytes_max = '1 GiB'"),
+            json!(["Events by some authors: no time limit.", others]),
+        ),
+        (
+            "retention = [{ kinds = [7], age_s_max = '1d' }, { kinds = [1] }]".to_owned(),
+            json!(["Events of kind 7: 1 day.", "Others: no time limit."]),
+        ),
+    ] {
+        let response = relay_with(&settings).get("/?about", "");
+        let about: Value =
+            serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap();
+        assert_eq!(about["terms"][2]["lines"], expected, "{settings}");
     }
 }
 

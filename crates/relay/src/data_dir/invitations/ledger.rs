@@ -132,6 +132,14 @@ impl Claim {
             _ => InviteState::Deleted,
         }
     }
+
+    /// Whether the code is open, or will be once its terms arrive or its inviter is readmitted.
+    fn may_admit(&self, now_ms: u64) -> bool {
+        match self.terms {
+            Some(_) => self.state(now_ms, |_| true) == InviteState::Open,
+            None => !self.is_deleted && !self.is_revoked,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -231,7 +239,7 @@ impl Ledger {
     }
 
     /// All keys that have ever joined or left.
-    pub(super) fn people(&self) -> impl Iterator<Item = PubKey> {
+    pub(crate) fn people(&self) -> impl Iterator<Item = PubKey> {
         self.people.keys().copied()
     }
 
@@ -258,6 +266,27 @@ impl Ledger {
 
     pub(crate) fn leave(&self, key: PubKey, now_ms: u64) -> Change {
         Change::Leave { key: AsString(key), at_ms: self.next_change_ms(&key, now_ms) }
+    }
+
+    /// Each of `keys`, paired with each code that it has joined with and that may still admit
+    /// someone.
+    pub(crate) fn open_codes_used_by(
+        &self,
+        keys: &BTreeSet<PubKey>,
+        now_ms: u64,
+    ) -> Vec<(PubKey, InviteId)> {
+        if keys.is_empty() {
+            return Vec::new();
+        }
+        let open = self.claims.iter().filter(|(_, claim)| claim.may_admit(now_ms));
+        open.flat_map(|(id, claim)| claim.users.intersection(keys).map(|key| (*key, *id))).collect()
+    }
+
+    /// The code with which a key that was removed at `removed_ms` has joined again, if it has.
+    pub(crate) fn readmission(&self, key: &PubKey, removed_ms: u64) -> Option<InviteId> {
+        let (at_ms, id) = self.membership_of(key).joined?;
+        // The timestamps may come from different clocks, so a current membership also counts.
+        (at_ms > removed_ms || self.current_join(key).is_some()).then_some(id)
     }
 
     /// Returns the changes that revoke a code and, transitively, the codes of everyone who joined
@@ -293,6 +322,12 @@ impl Ledger {
     fn membership_of(&self, key: &PubKey) -> Membership {
         self.people.get(key).copied().unwrap_or_default()
     }
+}
+
+/// The changes that close the codes from [`Ledger::open_codes_used_by`].
+pub(crate) fn closures(used: &[(PubKey, InviteId)]) -> Vec<Change> {
+    let ids: BTreeSet<_> = used.iter().map(|(_, id)| *id).collect();
+    ids.into_iter().map(|id| Change::Delete(AsString(id))).collect()
 }
 
 fn with_terms(claim: &Claim) -> Option<(&InviteTerms, &Claim)> {

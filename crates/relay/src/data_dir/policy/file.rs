@@ -176,8 +176,7 @@ impl ModerationFile {
 
 fn read(dir: &Path) -> anyhow::Result<Option<Moderation>> {
     let Some(json) = read_file(dir, FILE)? else { return Ok(None) };
-    // Some editors begin a file with a byte order mark.
-    Ok(Some(Moderation::from_json(json.trim_start_matches('\u{feff}'))?))
+    Ok(Some(Moderation::from_json(&json)?))
 }
 
 pub(super) fn read_backup(

@@ -1,23 +1,32 @@
-//! `origin.json`: the backup that a store was restored from.
-//!
-//! A restored store has the same id as the original, but the two then go their own ways. Backups
-//! include this file, so it tells which of them a backup is of, and what they had in common.
+//! `origin.json`: the backup that a store started from, and so its [`Lineage`]. Backups include it.
 
 use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use zeolite_store::Store;
 
+use super::lineage::{Ancestor, BackupAge, Lineage};
+use crate::data_dir::policy::SavedModeration;
 use crate::data_dir::{read_json, write_json};
+use crate::system::random_bytes;
 
 pub(in crate::data_dir) const FILE: &str = "origin.json";
+
+/// The label that `backup` puts in each copy.
+pub const LABEL_FILE: &str = "backup.json";
+
+/// The size limit of [`LABEL_FILE`]: enough to list about 50,000 files.
+pub const LABEL_BYTES_MAX: u64 = 4 << 20;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Origin {
     /// A random id for the restored store.
     pub(super) branch: u64,
     pub(super) backup: BackupAge,
+    #[serde(default)]
+    pub(super) ancestors: Vec<Ancestor>,
     /// The backup's `moderation.json`.
     pub(super) moderation: Value,
     /// The URLs of the relay that was backed up.
@@ -25,35 +34,54 @@ pub(super) struct Origin {
     pub(super) urls: Vec<String>,
 }
 
-/// A backup's position in the history of its store.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct BackupAge {
-    made_at: Option<u64>,
-    last_seq: u64,
-}
-
-impl BackupAge {
-    /// `made_at` is from the backup's label, which earlier releases did not write.
-    pub fn new(made_at: Option<u64>, last_seq: u64) -> Self {
-        Self { made_at, last_seq }
-    }
-
-    /// False if it is later than `other`, or if that cannot be ruled out.
-    pub(super) fn is_no_later_than(self, other: Self) -> bool {
-        match self.made_at.zip(other.made_at) {
-            Some((own, other)) => own <= other,
-            None => self.last_seq < other.last_seq,
-        }
-    }
-}
-
 impl Origin {
-    /// An unreadable file counts as missing, so that the bans of both stores apply.
-    pub(super) fn read(dir: &Path) -> Option<Self> {
-        read_json(dir, FILE).ok()?
+    pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
+        read_json(dir, FILE)
     }
 
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
         write_json(dir, FILE, self)
+    }
+}
+
+pub(super) fn new_branch() -> u64 {
+    u64::from_ne_bytes(random_bytes())
+}
+
+#[derive(Deserialize)]
+struct Label {
+    made_at: u64,
+    #[serde(default)]
+    urls: Vec<String>,
+}
+
+/// Starts a new branch if `store` is a backup that was opened for writing in place of a restore. It
+/// only logs an error, because a store on a full disk must open, and the next open tries again.
+pub(in crate::data_dir) fn branch_off_if_backup(store: &Store) {
+    let dir = store.dir();
+    if !dir.join(LABEL_FILE).metadata().is_ok_and(|it| it.is_file() && it.len() <= LABEL_BYTES_MAX)
+    {
+        return;
+    }
+    let (Ok(Some(label)), Ok(parent)) = (read_json::<Label>(dir, LABEL_FILE), Origin::read(dir))
+    else {
+        return;
+    };
+    let made_at = Some(label.made_at);
+    if parent.as_ref().is_some_and(|origin| origin.backup.made_at == made_at) {
+        return;
+    }
+    let moderation = SavedModeration::read(dir).ok().flatten();
+    let origin = Origin {
+        branch: new_branch(),
+        // An earlier release may have added events already, so the backup's own length is unknown.
+        backup: BackupAge::new(made_at, 0),
+        ancestors: Lineage::of(parent.as_ref())
+            .history_until(BackupAge::new(made_at, store.last_seq().0)),
+        moderation: moderation.map_or(Value::Null, |it| it.to_value()),
+        urls: label.urls,
+    };
+    if let Err(error) = origin.write(dir) {
+        tracing::warn!(%error, "cannot write {FILE}, which tells this store from its original");
     }
 }

@@ -9,9 +9,6 @@ use crate::config::Config;
 const LIFETIMES_S: [u64; 4] = [3_600, 86_400, 7 * 86_400, 30 * 86_400];
 
 pub(super) struct InvitationForm {
-    /// The base URL for invite links, or empty to use the browser's URL. The web UI builds links
-    /// itself, because calling `listinvitations` would need another signature.
-    pub(super) relay_url: String,
     pub(super) lifetimes: Vec<Lifetime>,
 }
 
@@ -31,7 +28,6 @@ impl InvitationForm {
             text: seconds.map_or_else(|| "Any time".to_owned(), format_duration),
             is_default: seconds == default_s,
         });
-        let relay_url = config.relay.urls.first().cloned().unwrap_or_default();
-        Self { relay_url, lifetimes: lifetimes.collect() }
+        Self { lifetimes: lifetimes.collect() }
     }
 }

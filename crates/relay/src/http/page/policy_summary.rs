@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Display;
 
+use serde::Serialize;
 use zeolite_policy::{Policy, Retention, RetentionRule};
 use zeolite_proto::Kind;
 
@@ -13,6 +14,7 @@ use crate::http::nip11::private_notice;
 /// `init` sets an age limit of 100 years only to make profiles and lists evictable.
 const UNLIMITED_AGE_S: u64 = 100 * 365 * 86_400;
 
+#[derive(Serialize)]
 pub(super) struct PolicySection {
     pub(super) title: &'static str,
     pub(super) lines: Vec<String>,
@@ -48,7 +50,7 @@ fn describe_write_rules(config: &Config, Policy { rules, moderation, .. }: &Poli
             rules.kinds.is_empty() && !denied.is_empty(),
             &format!("Refused: {}.", describe_kinds(&denied)),
         ),
-        (bits > 0, &format!("Events need {bits} bits of proof of work.")),
+        (bits > 0, &format!("Events need {} of proof of work.", plural(bits.into(), "bit"))),
         (bits == 0 && rules.asks_for_work(), "Some kinds need proof of work."),
         (rules.plugin.is_some(), "The operator's filter may refuse events."),
     ])
@@ -73,10 +75,20 @@ fn describe_read_rules(config: &Config) -> Vec<String> {
 }
 
 fn retention_rules(config: &Config, retention: &Retention) -> Vec<String> {
-    let rest = match (retention.rules.is_empty(), retention.bytes_max) {
+    // Without a later time limit to be exempt from, a rule matters only if it prevents eviction.
+    let last_limit = retention.rules.iter().rposition(|rule| time_limit(rule).is_some());
+    let matters = |(at, rule): &(usize, &RetentionRule)| {
+        Some(*at) <= last_limit || (rule.age_s_max.is_none() && retention.bytes_max.is_some())
+    };
+    let rules = retention.rules.iter().enumerate().filter(matters);
+    let rules: Vec<_> = rules.map(|(_, rule)| retention_rule(rule)).collect();
+    let rest = match (rules.is_empty(), retention.bytes_max) {
         (true, None) => "No time limit.",
         (true, Some(_)) => "Until space runs out; the oldest are removed first.",
         (false, None) => "Others: no time limit.",
+        (false, Some(_)) if last_limit.is_none() => {
+            "Others: until space runs out; the oldest are removed first."
+        }
         (false, Some(_)) => "If space runs out, the oldest events are removed early.",
     };
     let archived = retention.archive_age_s_max.map(|age| format!(" for {}", format_duration(age)));
@@ -95,7 +107,11 @@ fn retention_rules(config: &Config, retention: &Retention) -> Vec<String> {
         (config.store.archive, &archive),
         (keep_s > 0, &ephemeral),
     ]);
-    retention.rules.iter().map(retention_rule).chain(others).collect()
+    [rules, others].concat()
+}
+
+fn time_limit(rule: &RetentionRule) -> Option<u64> {
+    rule.age_s_max.filter(|age_s| *age_s < UNLIMITED_AGE_S)
 }
 
 fn retention_rule(rule: &RetentionRule) -> String {
@@ -109,8 +125,7 @@ fn retention_rule(rule: &RetentionRule) -> String {
             &format!(", except {}", describe_kinds(&rule.except_kinds)),
         ),
     ]);
-    let age_s_max = rule.age_s_max.filter(|age_s| *age_s < UNLIMITED_AGE_S);
-    let time = age_s_max.map_or_else(|| "no time limit".to_owned(), format_duration);
+    let time = time_limit(rule).map_or_else(|| "no time limit".to_owned(), format_duration);
     format!("Events{}: {time}.", which.concat())
 }
 

@@ -8,7 +8,8 @@
 //!   `ws://127.0.0.1`, on any port.
 //! - Cryptography comes from nostr-tools and the noble libraries, and QR codes from uqr. The relay
 //!   serves these libraries at `/?library=HASH`, and the web UI loads them only when it needs a
-//!   remote signer or a QR code.
+//!   remote signer or a QR code, or sends an admin request without HTTPS.
+//! - linkify-it finds the links in notes. Most visitors need it, so it is part of the HTML.
 
 use std::sync::LazyLock;
 
@@ -26,13 +27,19 @@ pub(super) const STYLE: &str = include_str!("../../../templates/style.css");
 
 /// The scripts that are always included. They share one scope, and run in this order.
 const COMMON_SCRIPTS: &str = concat!(
+    include_str!("../../../templates/vendor/links.min.js"),
     include_str!("../../../templates/nostr.js"),
+    include_str!("../../../templates/text.js"),
     include_str!("../../../templates/elements.js"),
+    include_str!("../../../templates/freshness.js"),
+    include_str!("../../../templates/about.js"),
     include_str!("../../../templates/visitor.js"),
     include_str!("../../../templates/sharing.js"),
     include_str!("../../../templates/signer-socket.js"),
     include_str!("../../../templates/remote-signer.js"),
     include_str!("../../../templates/signer.js"),
+    include_str!("../../../templates/actions.js"),
+    include_str!("../../../templates/reports.js"),
     include_str!("../../../templates/admin.js"),
     include_str!("../../../templates/notes.js"),
     include_str!("../../../templates/member.js"),

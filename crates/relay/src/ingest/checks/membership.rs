@@ -4,17 +4,14 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crossbeam_channel::Sender;
 use parking_lot::Mutex;
 use zeolite_policy::{Conversations, Policy, Protocol};
-use zeolite_proto::{EventId, EventRef, Filter, Kind, Outcome, Prefix, Reason};
+use zeolite_proto::{EventId, EventRef, Filter, Kind, Outcome, Prefix, Reason, StorageLimit};
 use zeolite_store::{Scan, SliceBudget, Store};
 
-use crate::data_dir::non_member_file::NonMemberFile;
+use crate::data_dir::non_member_file::{Entry, NonMemberFile};
 use crate::ingest::origin::Origin;
-use crate::ingest::throttle::non_member_quota::{
-    ALREADY_EVICTED, Charge, NonMemberQuota, Permanence,
-};
+use crate::ingest::throttle::non_member_quota::{Charge, NonMemberQuota};
 use crate::limits::FORMER_MEMBER_SCAN_EVENTS_MAX;
 use crate::live::ephemeral_cache::Membership;
 use crate::system::clock;
@@ -23,8 +20,6 @@ pub(crate) struct MembershipCheck {
     store: Store,
     conversations: Arc<Mutex<Conversations>>,
     quota: Arc<NonMemberQuota>,
-    /// Sends the charges for stored events to the retention thread.
-    stored: Sender<Vec<Charge>>,
     file: Arc<NonMemberFile>,
     /// Provisional charges for the non-member events in the current batch.
     pending: HashMap<EventId, Charge>,
@@ -35,10 +30,9 @@ impl MembershipCheck {
         store: Store,
         conversations: Arc<Mutex<Conversations>>,
         quota: Arc<NonMemberQuota>,
-        stored: Sender<Vec<Charge>>,
         file: Arc<NonMemberFile>,
     ) -> Self {
-        Self { store, conversations, quota, stored, file, pending: HashMap::new() }
+        Self { store, conversations, quota, file, pending: HashMap::new() }
     }
 
     /// Classifies an ephemeral event, and tracks signer and wallet requests. Call before delivery.
@@ -71,9 +65,7 @@ impl MembershipCheck {
         event: EventRef<'_>,
         policy: &Policy,
     ) -> Result<(), Reason> {
-        if origin.responsible_member(event, policy).is_some()
-            || self.pending.contains_key(&event.id())
-        {
+        if origin.responsible_member(event, policy).is_some() {
             return Ok(());
         }
         let Some(group) = origin.group() else { return Ok(()) };
@@ -83,25 +75,24 @@ impl MembershipCheck {
         {
             return Ok(());
         }
-        let charge = Charge::new(event, group, &policy.rules.retention);
-        if charge.permanence == Permanence::Permanent {
-            // Every node must apply replicated deletions, so each limits only its own clients.
-            if !self.quota.has_space_for_permanent(charge.bytes)
-                && !origin.is_from_node()
-                && !self.is_request_of_former_member(event, policy)
-            {
-                let text = "this relay has no room for more events like this";
-                return Err(Reason::new(Prefix::Restricted, text));
-            }
-        } else if !origin.is_from_client() && self.quota.has_removed(event, group, clock::steady())
+        let entry = Entry { id: event.id(), group, is_counted: true };
+        let charge = Charge::new(event, entry, &policy.rules.retention);
+        // Another node has acknowledged its events, so each limits only its own clients and mirrors.
+        if !origin.is_from_node()
+            && !self.quota.has_space_for(&charge)
+            && !self.is_request_of_former_member(event, policy)
         {
-            return Err(ALREADY_EVICTED);
-        } else if self.quota.is_overdrawn() {
-            let text = "non-members are publishing too much at the moment; try again later";
-            return Err(Reason::new(Prefix::RateLimited, text));
+            let text = "this relay has no room for more events from non-members";
+            // With a quota of 0, trying again cannot help.
+            let prefix =
+                if self.quota.bytes_max == 0 { Prefix::Restricted } else { Prefix::RateLimited };
+            return Err(Reason::of_limit(StorageLimit::Quota, prefix, text));
         }
-        self.quota.add(&charge);
-        self.pending.insert(event.id(), charge);
+        // Check this last, or the response would reveal that a private event is stored.
+        if !self.quota.has_charged(&event.id()) {
+            self.quota.add(Charge { is_pending: true, ..charge });
+            self.pending.insert(event.id(), charge);
+        }
         Ok(())
     }
 
@@ -120,12 +111,14 @@ impl MembershipCheck {
                 stored.extend(self.pending.remove(&id));
             }
         }
-        for (_, refused) in self.pending.drain() {
-            self.quota.release(&refused);
+        for (id, _) in self.pending.drain() {
+            self.quota.release(&id);
+        }
+        // Add first: a rewrite of the file assumes that the quota has everything in it.
+        for charge in &stored {
+            self.quota.add(*charge);
         }
         let entries: Vec<_> = stored.iter().map(|charge| charge.entry).collect();
-        // Send first: retention assumes that it has been sent everything in the file.
-        let _stopping = self.stored.send(stored);
         self.file.append(&entries);
     }
 

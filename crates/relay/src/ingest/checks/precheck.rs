@@ -7,7 +7,7 @@ use zeolite_proto::{EventRef, Filter, Outcome, Reason, Timestamp, Viewer};
 use zeolite_session::{Publisher, check_event};
 use zeolite_store::{Scan, ScanOptions, SliceBudget, Store};
 
-use crate::config::{Config, ExtraSettings};
+use crate::config::Config;
 use crate::system::clock;
 
 /// Checks a batch of events from a mirror or a file against the same rules as clients' events.
@@ -18,7 +18,6 @@ pub struct EventGate<'a> {
     config: &'a Config,
     publisher: Publisher<'a>,
     policy: Option<(&'a Policy, &'a Store)>,
-    extra: Option<&'a ExtraSettings>,
     /// The system time, for the limits on `created_at`.
     now: Timestamp,
     /// The time for policy checks, which ignores jumps of the system clock.
@@ -28,14 +27,7 @@ pub struct EventGate<'a> {
 impl<'a> EventGate<'a> {
     /// A gate that applies only the limits of the configuration.
     pub fn new(config: &'a Config, publisher: Publisher<'a>) -> Self {
-        Self {
-            config,
-            publisher,
-            policy: None,
-            extra: None,
-            now: clock::now(),
-            steady: clock::steady(),
-        }
+        Self { config, publisher, policy: None, now: clock::now(), steady: clock::steady() }
     }
 
     /// Also applies `policy`. Authors without write access may still delete events in `store`.
@@ -44,19 +36,10 @@ impl<'a> EventGate<'a> {
         Self { policy: Some((policy, store)), ..self }
     }
 
-    /// Also applies the write restrictions among these settings.
-    #[must_use]
-    pub fn with_extra(self, extra: &'a ExtraSettings) -> Self {
-        Self { extra: Some(extra), ..self }
-    }
-
     /// Checks one event. If it is rejected, the error is the outcome to report.
     pub fn check(&self, event: EventRef<'_>) -> Result<(), Outcome> {
         let limits = &self.config.limits;
         check_event(limits, event, self.now, self.publisher).map_err(Outcome::refused)?;
-        if let Some(extra) = self.extra {
-            extra.check_write(event).map_err(Outcome::refused)?;
-        }
         let Some((policy, store)) = self.policy else { return Ok(()) };
         let anonymous = || Arc::new(Viewer::anonymous(self.config.private_kinds()));
         check_policy(policy, store, event, self.steady, anonymous).map_err(Outcome::refused)

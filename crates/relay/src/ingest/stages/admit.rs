@@ -231,23 +231,27 @@ impl AdmitterStage {
             membership_check.reserve(origin, event.view(), policy)?;
         }
         let mut candidate = StoreCandidate::default();
+        let view = event.view();
+        // Ignore a read error here: the store repeats this lookup, and reports it.
+        let find_replacement =
+            || Replacement::find(&self.verifiers.store, view).unwrap_or_default();
+        let mut found = None;
         if let Source::Client { conn, .. } = &origin.source {
-            let view = event.view();
-            // Ignore a read error here: the store repeats this lookup, and reports it.
-            let replacement = Replacement::find(&self.verifiers.store, view).unwrap_or_default();
-            let sent = RecentEvent {
+            let replacement = found.insert(find_replacement());
+            candidate.sent = Some(RecentEvent {
                 id: origin.id,
                 address: conn.client.address,
                 arrived: batch.began,
                 replaced: replacement.as_ref().and_then(|it| it.previous.as_ref()).map(id_prefix),
                 is_from_member: has_own_key(view.kind())
                     && origin.responsible_member(view, policy).is_some(),
-            };
-            if let Some(quota) = &self.daily_quota {
-                candidate.debit =
-                    quota.charge(origin, view, replacement, policy, &mut batch.reservations)?;
-            }
-            candidate.sent = Some(sent);
+            });
+        }
+        if let Some(quota) = &self.daily_quota {
+            let replacement = || found.unwrap_or_else(find_replacement);
+            let reservations = &mut batch.reservations;
+            candidate.debit =
+                quota.charge(origin, view, replacement, policy, batch.began, reservations)?;
         }
         candidate.replica = self.replication.is_some().then(|| Event::clone(&event));
         candidate.event = Some(event);

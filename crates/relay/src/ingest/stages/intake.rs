@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use zeolite_proto::{Event, EventRef, Timestamp};
+use zeolite_store::Store;
 
 use super::plugin::Recall;
 use super::preload::Preloader;
@@ -75,6 +76,7 @@ impl Ingest {
         conn: &Arc<Conn>,
         event: ReceivedEvent,
         policy_version: PolicyVersion,
+        store: &Store,
     ) -> Submission {
         let received = Instant::now();
         self.metrics.events_received.increment(1);
@@ -91,7 +93,14 @@ impl Ingest {
         let is_hidden = !conn.auth.viewer().may_read(event.view());
         let conn = Arc::clone(conn);
         let lookup_bytes = share_bytes - cost_bytes;
-        let source = Source::Client { conn, cost_bytes, lookup_bytes, is_hidden, _permit: permit };
+        let source = Source::Client {
+            conn,
+            cost_bytes,
+            lookup_bytes,
+            is_hidden,
+            is_ignored_request: store.ignores_request(event.view()),
+            _permit: permit,
+        };
         self.attach_removal_log(Submission::new(
             source,
             event,
@@ -253,7 +262,9 @@ mod tests {
             let mut accepted = Vec::new();
             for sent in submissions(&conn, SENT_EVENTS, 0) {
                 if conn.send_buffer.wait_until_reader_may_resume().now_or_never().is_some() {
-                    accepted.push(ingest.accept(&conn, sent.event, PolicyVersion::default()).await);
+                    accepted.push(
+                        ingest.accept(&conn, sent.event, PolicyVersion::default(), &store).await,
+                    );
                 }
             }
             assert_eq!(accepted.len(), expected, "{memory_bytes:?}, {sends_duplicates}");

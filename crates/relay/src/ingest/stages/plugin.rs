@@ -23,8 +23,8 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use crossbeam_channel::{Receiver, Sender};
 use rustc_hash::FxBuildHasher;
-use zeolite_plugin::{Decision, Runner, try_command};
-use zeolite_policy::{FailMode, PluginFault, Rules, push_question};
+use zeolite_plugin::{Decision, PluginFault, Runner, push_question, try_command};
+use zeolite_policy::{FailMode, Rules};
 use zeolite_proto::{Kind, Outcome};
 use zeolite_store::Store;
 

@@ -92,11 +92,13 @@ impl Submission {
 
     /// Whether the index shows this to be a duplicate, provided that its id is right. An expired
     /// event is rejected even if it is stored, and a read error is left to the admitter to report.
+    /// The index cannot tell whether a protected event's stored copy is unpublished.
     pub(crate) fn is_indexed(&self, snapshot: &Snapshot<'_>, now: Timestamp) -> bool {
         let event = self.view();
         self.origin.may_reveal_duplicate()
             && snapshot.is_indexed(&event.id(), event.created_at()).unwrap_or(false)
             && !event.is_expired(now)
+            && !event.is_protected()
     }
 
     /// The total cost, in index keys. A key takes about a microsecond on the shared threads.

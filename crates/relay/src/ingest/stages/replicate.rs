@@ -43,7 +43,10 @@ impl Replication {
                 }
                 _ => continue,
             };
-            let Some(event) = event else { continue };
+            // The stream carries JSON, so another node would serve an unpublished event to anyone.
+            let Some(event) = event.filter(|event| !event.view().is_unpublished()) else {
+                continue;
+            };
             // Mirrors and imports wait only so that they do not outrun the stream.
             let waits =
                 if origin.is_from_client() { self.ok == Acknowledge::Stream } else { !is_away };

@@ -1,10 +1,14 @@
-//! Limits the bytes that one IP address can store per day, and so how much history it can evict.
+//! Limits how much can be stored in a day, and so how much history a flood can evict. Each IP
+//! address has a quota, and a store with a size limit has a [`budget`] for all writers together.
 //!
 //! The admitter charges for a verified event, and refunds the charge if it is not stored. A new
-//! version of a profile, list or article costs only its growth. A smaller version earns no credit,
-//! since the larger one has already displaced history. The quota also applies while the store has
-//! free space, because filling that space evicts older events later.
+//! version of a profile, list or article costs only its growth. Both limits also apply while the
+//! store has free space, because filling that space evicts older events later.
 
+mod budget;
+mod kept_out;
+mod lookups;
+mod store_budget;
 mod usage;
 
 use std::collections::{HashMap, HashSet};
@@ -15,10 +19,14 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
+use serde::{Deserialize, Serialize};
 use zeolite_policy::Policy;
-use zeolite_proto::{Address, EventRef, Kind, Outcome, Prefix, PubKey, Reason};
+use zeolite_proto::{Address, EventRef, Kind, Outcome, Prefix, PubKey, Reason, Timestamp};
 use zeolite_store::event_bytes;
 
+pub(crate) use self::lookups::recipient;
+pub(crate) use self::store_budget::{BudgetSetup, Established, StoreBudget};
+use self::store_budget::{Payment, SavedBudget};
 use self::usage::Usage;
 use crate::config::{ClientsConfig, Config};
 use crate::conn::rejections::{RejectedShare, Rejections};
@@ -40,7 +48,9 @@ const DELETION_QUOTA_FACTOR: u64 = 2;
 const SAVES_PER_QUOTA: u64 = 16;
 
 pub(crate) struct DailyQuota {
-    bytes_max: u64,
+    /// The quota of each IP address.
+    bytes_max: Option<u64>,
+    pub(crate) budget: Option<StoreBudget>,
     admins: Vec<PubKey>,
     clients: ClientsConfig,
     state: Mutex<State>,
@@ -58,13 +68,24 @@ struct State {
     rejections: Rejections,
 }
 
+/// The content of [`FILE`].
+#[derive(Default, Serialize, Deserialize)]
+struct Saved {
+    #[serde(flatten)]
+    usage: Usage,
+    budget: Option<SavedBudget>,
+}
+
 /// Within one batch, the greatest growth among a sender's versions of each event address. The store
 /// keeps only one of those versions.
-pub(crate) type Reservations = HashMap<(IpAddr, Address), u64>;
+pub(crate) type Reservations = HashMap<(Option<IpAddr>, Address), u64>;
 
 /// The provisional charge for one event.
 pub(crate) struct Debit {
-    sender: IpAddr,
+    /// Set if the quota of this IP address applies.
+    sender: Option<IpAddr>,
+    /// Set if the budget applies.
+    payment: Option<Payment>,
     /// How much the store grows if the event is stored.
     growth_bytes: u64,
     reserved_bytes: u64,
@@ -73,45 +94,63 @@ pub(crate) struct Debit {
 }
 
 impl DailyQuota {
-    /// Loads the saved usage. Returns `None` if no daily quota applies.
-    pub(crate) fn open(config: &Config) -> Option<Self> {
-        let bytes_max = bytes_max(config)?;
-        let usage = read_json(&config.db, FILE).unwrap_or_else(|error| {
+    /// Loads the saved usage. Returns `None` if neither a daily quota nor a budget applies.
+    pub(crate) fn open(config: &Config, setup: Option<BudgetSetup<'_>>) -> Option<Self> {
+        let bytes_max = bytes_max(config);
+        if bytes_max.is_none() && setup.is_none() {
+            return None;
+        }
+        let saved = read_json(&config.db, FILE).unwrap_or_else(|error| {
             tracing::warn!(%error, "{FILE} is unreadable; resetting all per-IP quotas");
             None
         });
-        let mut usage: Usage = usage.unwrap_or_default();
+        let Saved { mut usage, budget } = saved.unwrap_or_default();
         let has_changed = usage.advance(clock::steady());
-        Some(Self {
+        let admins = Vec::from_iter(config.admin.pubkeys.iter().copied());
+        let is_new = budget.is_none();
+        let quota = Self {
             bytes_max,
-            admins: config.admin.pubkeys.iter().copied().collect(),
+            budget: setup.map(|setup| StoreBudget::open(setup, budget, &admins)),
+            admins,
             clients: config.clients.clone(),
             state: Mutex::new(State { usage, has_changed, ..State::default() }),
             dir: Mutex::new(config.db.clone()),
-        })
+        };
+        if is_new {
+            // Recovery after a crash needs a starting point.
+            quota.save();
+        }
+        Some(quota)
     }
 
     /// Charges the sender, or returns `None` if exempt. Pass the debit to [`Self::settle`].
+    /// `replacement` looks up the version that the event replaces.
     pub(crate) fn charge(
         &self,
         origin: &Origin,
         event: EventRef<'_>,
-        replacement: Option<Replacement>,
+        replacement: impl FnOnce() -> Option<Replacement>,
         policy: &Policy,
+        now: Timestamp,
         reservations: &mut Reservations,
     ) -> Result<Option<Debit>, Reason> {
-        let Source::Client { conn, .. } = &origin.source else { return Ok(None) };
-        let sender = conn.client.address;
-        let is_request = matches!(event.kind(), Kind::DELETION | Kind::VANISH);
-        if (policy.rules.retention.keeps_for_good(event) && !is_request)
-            || self.admins.contains(&event.pubkey())
-            || policy.is_member(&event.pubkey())
-            || self.clients.exempts(sender)
-            || conn.client.is_hidden()
+        let client = match &origin.source {
+            Source::Client { conn, .. } => Some(&conn.client),
+            Source::Mirror(..) => None,
+        };
+        if is_exempt(event, policy, &self.admins)
+            || client.is_some_and(|client| self.clients.exempts(client.address))
         {
             return Ok(None);
         }
-        let replacement = replacement.filter(|replacement| !replacement.is_archived);
+        let client = client.filter(|client| self.bytes_max.is_some() && !client.is_hidden());
+        let sender = client.map(|client| client.address);
+        let budget = self.budget.as_ref().filter(|it| it.applies(origin, event, policy, now));
+        if sender.is_none() && budget.is_none() {
+            return Ok(None);
+        }
+
+        let replacement = replacement().filter(|replacement| !replacement.is_archived);
         let freed_bytes = replacement.as_ref().map_or(0, |replacement| replacement.previous_bytes);
         let growth_bytes = event_bytes(event).saturating_sub(freed_bytes);
         let version_of = replacement.map(|replacement| replacement.address);
@@ -121,36 +160,46 @@ impl DailyQuota {
             None => &mut unshared,
         };
         let reserved_bytes = growth_bytes.saturating_sub(*reserved);
-        let allowed =
-            if is_request { DELETION_QUOTA_FACTOR * self.bytes_max } else { self.bytes_max };
-        let mut state = self.state.lock();
-        let has_room = reserved_bytes == 0 || self.add(&mut state, sender, reserved_bytes, allowed);
-        state.rejections.record(FxBuildHasher.hash_one(event.pubkey()), sender, !has_room);
-        if !has_room {
-            let text = "your IP address has used up its daily storage quota; try again tomorrow";
-            return Err(Reason::new(Prefix::RateLimited, text));
+        if let Some(sender) = sender {
+            self.charge_address(sender, event, reserved_bytes)?;
         }
+        let payment = budget.map(|budget| budget.charge(origin, event, reserved_bytes, now));
+        let payment = payment.transpose().inspect_err(|_| {
+            if let Some(sender) = sender {
+                self.state.lock().usage.subtract(sender, reserved_bytes);
+            }
+        })?;
         *reserved += reserved_bytes;
-        Ok(Some(Debit { sender, growth_bytes, reserved_bytes, version_of }))
+        Ok(Some(Debit { sender, payment, growth_bytes, reserved_bytes, version_of }))
     }
 
-    /// Adds `bytes` to the IP's usage. Returns false instead if that would exceed `allowed`.
-    fn add(&self, state: &mut State, address: IpAddr, bytes: u64, allowed: u64) -> bool {
-        let Some(used) = state.usage.add(address, bytes, allowed) else {
+    /// Adds `bytes` to an IP address's usage, unless that would exceed its quota.
+    fn charge_address(
+        &self,
+        address: IpAddr,
+        event: EventRef<'_>,
+        bytes: u64,
+    ) -> Result<(), Reason> {
+        let Some(bytes_max) = self.bytes_max else { return Ok(()) };
+        let allowed = if is_request(event) { DELETION_QUOTA_FACTOR * bytes_max } else { bytes_max };
+        let mut state = self.state.lock();
+        let used = if bytes == 0 { Some(0) } else { state.usage.add(address, bytes, allowed) };
+        state.rejections.record(FxBuildHasher.hash_one(event.pubkey()), address, used.is_none());
+        let Some(used) = used else {
             if !std::mem::replace(&mut state.has_warned, true) {
                 tracing::warn!(
                     %address,
-                    bytes_max = self.bytes_max,
+                    bytes_max,
                     "an address has used up clients.stored_bytes_per_day; if it is your proxy, see \
                      clients.trusted_proxies"
                 );
             }
-            return false;
+            let text = "your IP address has used up its daily storage quota; try again tomorrow";
+            return Err(Reason::new(Prefix::RateLimited, text));
         };
-        let step = self.bytes_max.div_ceil(SAVES_PER_QUOTA);
         state.has_changed = true;
-        state.is_save_due |= used % step < bytes;
-        true
+        state.is_save_due |= used % bytes_max.div_ceil(SAVES_PER_QUOTA) < bytes;
+        Ok(())
     }
 
     /// Adjusts a batch's provisional charges to match what was actually stored.
@@ -164,15 +213,15 @@ impl DailyQuota {
             let is_kept = matches!(outcome, None | Some(Outcome::Stored))
                 && debit.version_of.as_ref().is_none_or(|address| replaced.insert(address));
             let due_bytes = if is_kept { debit.growth_bytes } else { 0 };
+            if let Some((budget, payment)) = self.budget.as_ref().zip(debit.payment.as_ref()) {
+                budget.settle(payment, due_bytes);
+            }
+            let Some(sender) = debit.sender else { continue };
             if due_bytes > debit.reserved_bytes {
                 // An earlier version has reserved the rest, and is refunded below.
-                self.state.lock().usage.add(
-                    debit.sender,
-                    due_bytes - debit.reserved_bytes,
-                    u64::MAX,
-                );
+                self.state.lock().usage.add(sender, due_bytes - debit.reserved_bytes, u64::MAX);
             } else if due_bytes < debit.reserved_bytes {
-                self.state.lock().usage.subtract(debit.sender, debit.reserved_bytes - due_bytes);
+                self.state.lock().usage.subtract(sender, debit.reserved_bytes - due_bytes);
             }
         }
     }
@@ -188,29 +237,42 @@ impl DailyQuota {
 
     /// Call once a second. True if [`Self::save`] is due.
     pub(crate) fn tick(&self) -> bool {
+        let is_budget_due = self.budget.as_ref().is_some_and(StoreBudget::tick);
         let mut state = self.state.lock();
         if state.usage.advance(clock::steady()) {
             state.has_changed = true;
             state.is_save_due = true;
             state.has_warned = false;
         }
-        std::mem::take(&mut state.is_save_due)
+        std::mem::take(&mut state.is_save_due) || is_budget_due
     }
 
     /// Writes the usage to disk if it has changed. Performs blocking IO.
     pub(crate) fn save(&self) {
         let dir = self.dir.lock();
         let mut state = self.state.lock();
-        if !std::mem::take(&mut state.has_changed) {
+        if !std::mem::take(&mut state.has_changed) && self.budget.is_none() {
             return;
         }
         let usage = state.usage.clone();
         drop(state);
-        if let Err(error) = write_json(&dir, FILE, &usage) {
+        let saved = Saved { usage, budget: self.budget.as_ref().map(StoreBudget::to_saved) };
+        if let Err(error) = write_json(&dir, FILE, &saved) {
             self.state.lock().has_changed = true;
             tracing::warn!(%error, "{FILE} could not be saved, so a restart may renew quotas");
         }
     }
+}
+
+fn is_request(event: EventRef<'_>) -> bool {
+    matches!(event.kind(), Kind::DELETION | Kind::VANISH)
+}
+
+/// Whether the event is neither limited nor charged, whoever sends it.
+fn is_exempt(event: EventRef<'_>, policy: &Policy, admins: &[PubKey]) -> bool {
+    (policy.rules.retention.keeps_for_good(event) && !is_request(event))
+        || admins.contains(&event.pubkey())
+        || policy.is_member(&event.pubkey())
 }
 
 /// The configured or default quota. The default applies only if the relay appears to be public and

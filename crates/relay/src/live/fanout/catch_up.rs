@@ -177,5 +177,6 @@ fn should_deliver(
 ) -> bool {
     let view = event.view();
     let may_read = || subscription.conn.auth.may_receive_live(seq, view, None);
-    subscription.matches(view) && (!private_kinds.cover(view.kind()) || may_read())
+    let is_private = private_kinds.cover(view.kind()) || view.is_unpublished();
+    subscription.matches(view) && (!is_private || may_read())
 }

@@ -42,7 +42,7 @@ conditions! {
          previews that.";
     /// Writes to the store fail, so new events are rejected.
     StoreFailing: Error = "store_failing",
-        "Check the disk and the kernel log. If a page is corrupt, stop the relay and run `repair`.";
+        "Free up disk space, or check the disk and the kernel log. Use `check` to rule out corruption.";
     /// Corrupt records are being left out of query results.
     CorruptRecords: Error = "corrupt_records",
         "Run `check`. Then stop the relay, and `restore` a backup or run `repair --in-place`.";
@@ -54,14 +54,14 @@ conditions! {
     HistoryShrinking: Warning = "history_shrinking",
         "Raise `store.events_bytes_max`, or find the source of the traffic with \
          `admin listtopclients` and `admin listtopauthors`.";
-    /// A flood of recent events is being evicted ahead of older history.
-    FloodEvicted: Warning = "flood_evicted",
-        "Find the source with `admin listtopclients` and `admin listtopauthors`, and block it. If \
-         the traffic is welcome, raise `store.events_bytes_max`.";
-    /// Non-members' events, such as messages to members, were evicted to stay within their quota.
+    /// More has arrived than the size limit can keep, so events were rejected in the last day.
+    WriteBudgetSpent: Warning = "write_budget_spent",
+        "If the traffic is welcome, raise `store.events_bytes_max` and reload. Otherwise find its \
+         source with `admin listtopclients` and block it; `admin deleteeventsfrom` frees the budget.";
+    /// Non-members have used over half of their quota, so some of their events are rejected.
     NonMemberQuotaFull: Warning = "non_member_quota_full",
         "Raise `policy.stranger_events_bytes_max` if your members really receive that much. After \
-         a spam flood, no action is needed.";
+         a spam flood, run `admin freenonmemberquota`; preview it with `--dry-run`.";
     /// Profiles, lists and other events that the size limit never evicts are growing large.
     ExemptEventsGrow: Warning = "exempt_events_grow",
         "Add a last `[[retention]]` rule with their kinds and `age_s_max = '100y'`, so that the \
@@ -155,9 +155,6 @@ conditions! {
     /// `auth.private_kinds` leaves direct messages readable by everyone.
     MessagesPublic: Warning = "messages_public",
         "Add the default kinds to `auth.private_kinds` or remove the setting, and reload.";
-    /// `/metrics` may be readable through a proxy or an onion service.
-    MetricsPublic: Warning = "metrics_public",
-        "Set `metrics.listen` to a loopback or private address, and reload.";
     /// The relay has a public address and lacks per-IP rate limits.
     RateLimitsMissing: Warning = "rate_limits_missing",
         "Set the limits in the `[clients]` table, and reload.";
@@ -165,9 +162,13 @@ conditions! {
     ConfigFileUnused: Warning = "config_file_unused",
         "Review the file's retention rules and mirrors, and restart the relay with `--config` and \
          that file. If the file belongs to another relay, move it.";
-    /// A mirror sends events from a members-only relay to other relays.
+    /// A mirror restores events from a members-only relay to other relays.
     PrivateEventsUploaded: Warning = "private_events_uploaded",
         "Check that the mirror is meant to publish these events.";
+    /// A mirror that uploads holds back private events, and its table does not say whether it should.
+    PrivateEventsHeldBack: Warning = "private_events_held_back",
+        "Set `private = true` in its table if the upstream is your own replica, or else \
+         `private = false`, and reload.";
     /// This cluster node is catching up or is cut off, and `/health` answers 503.
     NodeNotReady: Error = "node_not_ready",
         "Wait for the node to catch up. If it does not, look up the cause in \

@@ -1,5 +1,5 @@
-//! Records a mirror's initial sync as an import, so that eviction doesn't mistake it for a flood,
-//! and so that the operator learns if it does not fit.
+//! Records a mirror's initial sync as an import, so that the write budget doesn't ration it, and
+//! so that the operator learns if it does not fit.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +9,7 @@ use zeolite_mirror::Settings;
 use zeolite_policy::Policy;
 use zeolite_proto::{Event, Outcome};
 
+use crate::ingest::{BackfillGuard, Upstream};
 use crate::mirrors::describe;
 use crate::server::AppState;
 use crate::system::clock;
@@ -24,6 +25,7 @@ pub(super) struct InitialSync {
 /// A batch of an initial sync that is being stored.
 pub(super) struct InitialBatch {
     _import: ImportGuard,
+    _backfill: BackfillGuard,
     syncs: Arc<InitialSyncs>,
     /// One entry per event.
     intakes: Vec<Intake>,
@@ -64,6 +66,7 @@ impl InitialSync {
     pub(super) fn begin_batch(
         &self,
         app: &AppState,
+        upstream: &Upstream,
         policy: &Policy,
         events: &[Event],
         rejections: &[Option<Outcome>],
@@ -83,6 +86,7 @@ impl InitialSync {
         };
         Some(InitialBatch {
             _import: journal.begin_import(),
+            _backfill: upstream.begin_backfill(),
             syncs: Arc::clone(&app.initial_syncs),
             intakes: events.iter().zip(rejections).map(describe).collect(),
         })

@@ -24,8 +24,7 @@ impl MirroredStore {
         for chunk in events.chunks(VERIFY_SPLIT_EVENTS_MIN) {
             // Don't waste CPU time on verification once the collector has been stopped.
             let serving = CoreLink::wait_until_serving(&self.link).await;
-            let Some(setting) = serving.map(|(_, lease)| lease.app.extra.server_signature_verifier)
-            else {
+            let Some(setting) = serving.map(|(_, lease)| lease.app.signature_verifier) else {
                 break;
             };
             let verification = if self.is_trusted {

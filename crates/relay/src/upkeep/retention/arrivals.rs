@@ -54,15 +54,12 @@ impl Arrivals {
             .map(|ArrivalMark(_, time, source)| (Timestamp(*time), *source))
     }
 
-    /// The length of the idle period, in seconds, before the mark that covers `seq`.
-    pub(super) fn idle_time_before(&self, seq: Seq) -> u64 {
-        let at = self.position(seq);
-        match self.0.get(at.saturating_sub(1)..=at) {
-            Some([ArrivalMark(_, earlier, _), ArrivalMark(_, time, _)]) => {
-                time.saturating_sub(*earlier)
-            }
-            _ => 0,
-        }
+    /// The last event that was imported, or had arrived by `time`.
+    pub(super) fn established_through(&self, time: Timestamp) -> Seq {
+        let is_established = |ArrivalMark(_, at, source): &&ArrivalMark| {
+            *at <= time.0 || *source == ArrivalSource::Operator
+        };
+        Seq(self.0.iter().rfind(is_established).map_or(0, |ArrivalMark(through, ..)| *through))
     }
 
     fn position(&self, seq: Seq) -> usize {

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use bytesize::ByteSize;
 use parking_lot::Mutex;
 use zeolite_store::Store;
 
 use super::intake::Intake;
-use super::size_limit::{SizeUsage, fitting_limit, format_size};
+use super::size_limit::{SizeUsage, fitting_limit};
 use crate::data_dir::policy::PolicyState;
 use crate::metrics::Metrics;
 use crate::metrics::problems::Condition;
@@ -52,7 +53,7 @@ impl InitialSyncs {
             state.warning = Some(format!(
                 "a mirror's initial sync does not fit in store.events_bytes_max ({}), so events \
                  are evicted; {} would fit what has arrived so far",
-                format_size(after.bytes_max),
+                ByteSize(after.bytes_max),
                 fitting_limit(needed_bytes),
             ));
             self.metrics.problems.set(Condition::SizeLimitTooLow, state.warning.clone());

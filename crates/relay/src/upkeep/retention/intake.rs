@@ -3,7 +3,7 @@
 //! It does not fit if it makes the store start evicting, or if its own events will not be kept. A
 //! full store that makes space for recent events by evicting older ones is working as intended.
 
-use zeolite_policy::{Fate, Policy, Retention};
+use zeolite_policy::{Policy, Retention, RetentionClass};
 use zeolite_proto::{EventRef, Outcome, Timestamp};
 use zeolite_store::event_bytes;
 
@@ -34,12 +34,12 @@ impl Intake {
     /// Describes one event.
     pub fn of(event: EventRef<'_>, retention: &Retention, now: Timestamp) -> Self {
         match retention.fate(event, now) {
-            Fate::TooOld(_) => Self {
+            RetentionClass::TooOld(_) => Self {
                 too_old_events: 1,
                 too_old_age_s: now.0.saturating_sub(event.created_at().0),
                 ..Self::default()
             },
-            Fate::Free if retention.bytes_max.is_some() => {
+            RetentionClass::Free if retention.bytes_max.is_some() => {
                 let is_new_wrap = event.kind().is_gift_wrap() && !event.is_older(0, now);
                 let has_own_date = !is_new_wrap && !is_replaceable(event) && !is_user_data(event);
                 Self {
@@ -48,7 +48,7 @@ impl Intake {
                     ..Self::default()
                 }
             }
-            Fate::Free | Fate::Kept => Self::default(),
+            RetentionClass::Free | RetentionClass::Kept => Self::default(),
         }
     }
 

@@ -1,21 +1,24 @@
-//! Persists eviction state in `eviction.json`: arrival times, floods, the time span of the history,
-//! and which mirrors have finished their initial sync.
+//! Persists eviction state in `eviction.json`: arrival times, the time span of the history, and
+//! which mirrors have finished their initial sync.
 //!
-//! Losing the file only turns a stored flood into ordinary history, so errors are warnings.
+//! Losing the file only makes all stored events count as imported, so errors are warnings.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use zeolite_policy::Retention;
 use zeolite_proto::{Seq, Timestamp};
 use zeolite_store::Store;
 
 use super::arrivals::{ArrivalSource, Arrivals};
-use super::flood::Floods;
-use super::history_span::HistorySpan;
+use super::history_span::{DAY_S, HistorySpan, bytes_per_day};
+use super::ranker::Ranker;
 use crate::data_dir::{EVICTION_FILE as FILE, read_json, write_json};
+use crate::ingest::Established;
 use crate::system::clock;
 
 /// The minimum interval between writes, each of which takes two fsyncs.
@@ -24,7 +27,8 @@ const SAVE_PERIOD: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct EvictionState {
     pub(super) arrivals: Arrivals,
-    pub(super) floods: Floods,
+    #[serde(default)]
+    floods: EvictedFloods,
     #[serde(default)]
     pub(super) reach: HistorySpan,
     /// Hashes of the mirrors that finished their initial sync. `None` in files from release 0.2.0.
@@ -33,17 +37,24 @@ pub(super) struct EvictionState {
     is_in_use: bool,
 }
 
+/// Release 0.2.4 and earlier accepted floods and evicted them, so an upstream may hold one that the
+/// write budget has never seen.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct EvictedFloods {
+    /// The latest `created_at` of any such flood, until the watermark has passed it.
+    dated_through: Option<u64>,
+}
+
 impl EvictionState {
     /// Reads the file, and accounts for the events that were stored since it was written.
     pub(super) fn read(store: &Store, now: Timestamp) -> Self {
         let record = read_json(store.dir(), FILE).unwrap_or_else(|error| {
-            tracing::warn!(%error, "{FILE} cannot be read, so past floods won't be evicted first");
+            tracing::warn!(%error, "{FILE} cannot be read, so all stored events count as imported");
             None
         });
         let mut record: Self = record.unwrap_or_default();
         let last = store.last_seq();
         record.arrivals.truncate(last);
-        record.floods.truncate(last);
         let source =
             if record.is_in_use { ArrivalSource::Network } else { ArrivalSource::Operator };
         record.arrivals.record(last, now, source);
@@ -52,7 +63,7 @@ impl EvictionState {
 }
 
 /// Closes the journal of a store that a relay may have crashed on, or whose log has been shortened.
-/// The events that are added next then count as imported, rather than as a flood.
+/// The events that are added next then count as imported, so the write budget ignores them.
 pub fn settle_arrivals(store: &Store) {
     if Journal::exists(store) {
         Journal::open(store).close();
@@ -67,6 +78,7 @@ pub(crate) struct Journal {
     /// Set if mirrors ran under a release that didn't track initial syncs. They are all treated as
     /// synced, so that they cannot bring an evicted flood back as an import.
     has_unrecorded_mirrors: bool,
+    pub(crate) established: Arc<Established>,
     state: Mutex<State>,
 }
 
@@ -82,7 +94,9 @@ pub(crate) struct ImportGuard(Arc<Journal>);
 impl Drop for ImportGuard {
     fn drop(&mut self) {
         self.0.record_arrivals();
-        self.0.state.lock().imports_running -= 1;
+        let mut state = self.0.state.lock();
+        state.imports_running -= 1;
+        self.0.publish(&state);
     }
 }
 
@@ -103,20 +117,47 @@ impl Journal {
             record.synced_mirrors.get_or_insert_default();
         }
         let state = Mutex::new(State { record, imports_running: 0, saved: None });
-        Self { store: store.clone(), start: store.last_seq(), has_unrecorded_mirrors, state }
+        let journal = Self {
+            store: store.clone(),
+            start: store.last_seq(),
+            has_unrecorded_mirrors,
+            established: Arc::default(),
+            state,
+        };
+        journal.publish(&journal.state.lock());
+        journal
+    }
+
+    fn publish(&self, state: &State) {
+        let yesterday = clock::steady().saturating_sub(DAY_S);
+        let through = state.record.arrivals.established_through(yesterday);
+        self.established.through.store(through.0, Ordering::Relaxed);
+        self.established.is_importing.store(state.imports_running > 0, Ordering::Relaxed);
+    }
+
+    /// Returns when the last event arrived, and the daily volume of the stored history.
+    pub(crate) fn read_history(&self, retention: &Retention) -> (Timestamp, u64) {
+        let (arrivals, now) = (self.record().arrivals, clock::steady());
+        let ranker = Ranker::new(&self.store, retention, &arrivals, now);
+        // Ignore read errors, which the retention pass reports.
+        let sample = ranker.sample().unwrap_or_default();
+        let volume = bytes_per_day(&sample, retention.bytes_max.unwrap_or_default());
+        (ranker.arrival(self.store.last_seq()).0, volume)
     }
 
     /// Records new events as imported by the operator, until the returned guard is dropped.
     pub(crate) fn begin_import(self: &Arc<Self>) -> ImportGuard {
         self.record_arrivals();
-        self.state.lock().imports_running += 1;
+        let mut state = self.state.lock();
+        state.imports_running += 1;
+        self.publish(&state);
         ImportGuard(Arc::clone(self))
     }
 
     /// Like [`Self::begin_import`], for the history that a mirror fetches after a limit or rule was relaxed.
-    /// Returns `None` if that may include an evicted flood, which as an import would displace the history.
+    /// Returns `None` if that may include an evicted flood, so that the backfill is rationed.
     pub(crate) fn begin_backfill(self: &Arc<Self>) -> Option<ImportGuard> {
-        let may_be_flood = self.state.lock().record.floods.may_return();
+        let may_be_flood = self.state.lock().record.floods.dated_through.is_some();
         (!may_be_flood).then(|| self.begin_import())
     }
 
@@ -146,6 +187,7 @@ impl Journal {
             ArrivalSource::Network
         };
         state.record.arrivals.record(self.store.last_seq(), clock::steady(), source);
+        self.publish(&state);
     }
 
     /// Returns a copy of the state, with arrival times for all stored events.
@@ -154,11 +196,11 @@ impl Journal {
         self.state.lock().record.clone()
     }
 
-    /// Stores the floods and the history span that a retention pass has computed.
-    pub(super) fn update(&self, found: &EvictionState) {
+    /// Stores the history span and the watermark that a retention pass has computed.
+    pub(super) fn update(&self, reach: &HistorySpan, watermark: Option<Timestamp>) {
         let record = &mut self.state.lock().record;
-        record.floods.clone_from(&found.floods);
-        record.reach.clone_from(&found.reach);
+        record.floods.dated_through.take_if(|date| Some(Timestamp(*date)) <= watermark);
+        record.reach.clone_from(reach);
     }
 
     /// Writes the file if the state has changed, at most once per [`SAVE_PERIOD`].

@@ -4,8 +4,9 @@
 //! in the non-member quota go earlier; they are listed separately, as an event doesn't show its
 //! sender. `docs/reference/retention.md` describes the same order for operators.
 
-use zeolite_policy::has_own_key;
-use zeolite_proto::{EventRef, Kind, PubKey, TagStr, Timestamp};
+use zeolite_proto::{EventRef, Timestamp};
+
+use crate::ingest::recipient;
 
 /// Allowed clock skew for gift wraps, on top of the two days of backdating in NIP-59.
 const CLOCK_SKEW_S: u64 = 3_600;
@@ -14,32 +15,20 @@ const CLOCK_SKEW_S: u64 = 3_600;
 /// limit is an exception, and is evicted by age along with regular events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Rank {
-    /// Flood events from non-members, on a personal relay.
-    NonMemberFlood,
     /// Mentions, replies and context that a personal relay has collected from non-members.
     NonMember,
     /// Private messages on a personal relay. One-time keys hide whether a friend sent them.
     NonMemberMessage,
-    Flood,
     Regular,
 }
 
 impl Rank {
-    pub(super) const ALL: [Self; 5] =
-        [Self::NonMemberFlood, Self::NonMember, Self::NonMemberMessage, Self::Flood, Self::Regular];
-
-    pub(super) fn is_flood(self) -> bool {
-        matches!(self, Self::NonMemberFlood | Self::Flood)
-    }
-
-    pub(super) fn is_non_member(self) -> bool {
-        self < Self::Flood
-    }
+    pub(super) const ALL: [Self; 3] = [Self::NonMember, Self::NonMemberMessage, Self::Regular];
 
     /// Whether a scan for this rank evicts events of rank `other`. The last scan covers all ranks,
     /// because an event's rank can change after an earlier scan has passed it.
     pub(super) fn includes(self, other: Self) -> bool {
-        other == self || other == Self::NonMemberFlood || self == Self::Regular
+        other == self || self == Self::Regular
     }
 }
 
@@ -57,18 +46,17 @@ pub(super) struct RankInputs {
     pub(super) arrival: Timestamp,
     /// On a personal relay: the author is neither a member nor one of the people that it collects.
     pub(super) is_non_member: bool,
-    pub(super) is_in_flood: bool,
     /// For a profile, a list or retained user data: the time of its author's newest stored event.
     pub(super) author_last_active: Option<Timestamp>,
 }
 
 pub(super) fn eviction_key(event: EventRef<'_>, inputs: RankInputs) -> EvictionKey {
-    let rank = match (inputs.is_non_member, inputs.is_in_flood) {
-        (true, true) => Rank::NonMemberFlood,
-        (true, false) if recipient(event).is_some() => Rank::NonMemberMessage,
-        (true, false) => Rank::NonMember,
-        (false, true) => Rank::Flood,
-        (false, false) => Rank::Regular,
+    let rank = if !inputs.is_non_member {
+        Rank::Regular
+    } else if recipient(event).is_some() {
+        Rank::NonMemberMessage
+    } else {
+        Rank::NonMember
     };
     let may_be_new_wrap = event.kind().is_gift_wrap() && !event.is_older(CLOCK_SKEW_S, inputs.now);
     let time = match inputs.author_last_active {
@@ -79,17 +67,6 @@ pub(super) fn eviction_key(event: EventRef<'_>, inputs: RankInputs) -> EvictionK
         None => event.created_at().min(inputs.arrival),
     };
     EvictionKey { rank, time }
-}
-
-/// The person or the group chat that a private message is for.
-pub(super) fn recipient(event: EventRef<'_>) -> Option<PubKey> {
-    if !has_own_key(event.kind()) && event.kind() != Kind::DIRECT_MESSAGE {
-        return None;
-    }
-    event.letter_tags().find_map(|tag| match tag {
-        (b'p' | b'h', TagStr::Hex(key)) => Some(PubKey(*key)),
-        _ => None,
-    })
 }
 
 #[cfg(test)]
@@ -111,11 +88,9 @@ mod tests {
         let active =
             |days| RankInputs { author_last_active: Some(Timestamp(NOW - days * DAY)), ..plain };
         let line = [
-            ("outsider's flood", 1059, NOW, RankInputs { is_in_flood: true, ..outsider }),
             ("outsider's old mention", 1, NOW - 9 * DAY, outsider),
             ("outsider's new mention", 1, NOW, outsider),
             ("outsider's gift wrap", 1059, NOW - 90 * DAY, outsider),
-            ("flood", 1, NOW, RankInputs { is_in_flood: true, ..plain }),
             ("profile of an author long gone", 0, NOW - 50 * DAY, active(50)),
             ("old note that has just arrived", 1, NOW - 40 * DAY, plain),
             ("old gift wrap", 1059, NOW - 30 * DAY, arrived(29)),

@@ -1,43 +1,38 @@
-//! Reports eviction problems: floods, disk pressure, and exempt events growing too large.
+//! Reports eviction problems: disk pressure, and exempt events growing too large.
 
 use std::time::{Duration, Instant};
 
-use super::EXEMPT_SHARE_DIVISOR;
-use super::eviction::EvictionCounts;
 use crate::metrics::problems::{Condition, Problems};
 
 /// How long an eviction remains in the problem reports.
 const REPORT_WINDOW: Duration = Duration::from_secs(86_400);
 
-/// Eviction counts for the last day, in hourly buckets.
+/// Events exempt from the size limit are expected to take at most 1/N of that limit.
+const EXEMPT_SHARE_DIVISOR: u64 = 4;
+
+/// The number of events evicted for disk space in the last day, in hourly buckets.
 #[derive(Default)]
 pub(super) struct EvictionProblems {
-    hours: Vec<(Instant, EvictionCounts)>,
+    hours: Vec<(Instant, u64)>,
 }
 
 impl EvictionProblems {
-    pub(super) fn add(&mut self, counts: EvictionCounts, now: Instant) {
+    pub(super) fn add(&mut self, disk_events: u64, now: Instant) {
         self.hours.retain(|(start, _)| now - *start < REPORT_WINDOW);
         match self.hours.last_mut() {
-            Some((start, sum)) if now - *start < REPORT_WINDOW / 24 => *sum = add(*sum, counts),
-            _ => self.hours.push((now, counts)),
+            Some((start, sum)) if now - *start < REPORT_WINDOW / 24 => *sum += disk_events,
+            _ => self.hours.push((now, disk_events)),
         }
     }
 
-    /// Resets the disk pressure counts. Call this once the disk has space again.
+    /// Call this once the disk has space again.
     pub(super) fn clear_disk_pressure(&mut self) {
-        for (_, counts) in &mut self.hours {
-            counts.disk_events = 0;
-        }
+        self.hours.clear();
     }
 
     pub(super) fn report(&self, problems: &Problems, bytes_max: u64, exempt_bytes: u64) {
-        let day = self.hours.iter().map(|(_, counts)| *counts).fold(EvictionCounts::default(), add);
-        let EvictionCounts { flood_events, disk_events, .. } = day;
+        let disk_events: u64 = self.hours.iter().map(|(_, events)| events).sum();
         let limit = format_mib(bytes_max);
-
-        let flood = || format!("{flood_events} events of a flood were evicted in the last day");
-        problems.set(Condition::FloodEvicted, (flood_events > 0).then(flood));
 
         let disk = || {
             format!(
@@ -61,12 +56,4 @@ impl EvictionProblems {
 
 fn format_mib(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
-}
-
-fn add(one: EvictionCounts, other: EvictionCounts) -> EvictionCounts {
-    EvictionCounts {
-        flood_events: one.flood_events + other.flood_events,
-        disk_events: one.disk_events + other.disk_events,
-        deletion_bytes: one.deletion_bytes + other.deletion_bytes,
-    }
 }

@@ -30,8 +30,6 @@ pub(super) type EmitFn<'a> = dyn FnMut(Seq, EventRef<'_>, Timestamp, bool) -> bo
 
 pub(super) struct RankScan {
     store: Store,
-    /// The inclusive `created_at` range of the candidates.
-    dates: (Timestamp, Timestamp),
     /// Scans the events that were future-dated at the start. `None` once they are all queued.
     future_dated: Option<OldestFirst>,
     /// The oldest-first scan of the time index. `None` once it is exhausted.
@@ -85,18 +83,12 @@ impl Queue {
 }
 
 impl RankScan {
-    pub(super) fn new(
-        store: &Store,
-        dates: (Timestamp, Timestamp),
-        now: Timestamp,
-        is_dry_run: bool,
-    ) -> Result<Self, ReadError> {
+    pub(super) fn new(store: &Store, now: Timestamp, is_dry_run: bool) -> Result<Self, ReadError> {
         Ok(Self {
             store: store.clone(),
-            dates,
             future_dated: Some(OldestFirst::new(store, now.saturating_add(1))),
-            time_index: Some(OldestFirst::new(store, dates.0)),
-            position: dates.0,
+            time_index: Some(OldestFirst::new(store, Timestamp(0))),
+            position: Timestamp(0),
             log_read_through: store.snapshot()?.ceiling(),
             queue: Queue::default(),
             is_dry_run,
@@ -123,7 +115,7 @@ impl RankScan {
         let Queue { keys, first_dropped, counted_through } = &self.queue;
         if keys.is_empty() && first_dropped.is_some_and(|(time, _)| self.has_passed(time)) {
             let queue = Queue { counted_through: *counted_through, ..Queue::default() };
-            *self = Self { queue, ..Self::new(&self.store, self.dates, now, self.is_dry_run)? };
+            *self = Self { queue, ..Self::new(&self.store, now, self.is_dry_run)? };
         }
         Ok(self.time_index.is_some() || !self.queue.keys.is_empty())
     }
@@ -179,9 +171,9 @@ impl RankScan {
         let mut result = Ok(());
         let has_more = time_index.slice(BATCH_BUDGET, &mut |seq, event| {
             self.position = event.created_at();
-            self.position <= self.dates.1 && self.queue.offer(seq, time_of(seq, event), &mut result)
+            self.queue.offer(seq, time_of(seq, event), &mut result)
         })?;
-        if !has_more || self.position > self.dates.1 {
+        if !has_more {
             self.time_index = None;
         }
         result

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use bytesize::ByteSize;
 use serde::{Deserialize, Serialize};
 use zeolite_policy::Retention;
 use zeolite_store::{ReadError, Store};
@@ -11,7 +12,7 @@ use super::journal::EvictionState;
 use super::ranker::Ranker;
 use crate::data_dir::exempt;
 use crate::data_dir::policy::PolicyState;
-use crate::data_dir::retention_floor::{self, EvictableSize};
+use crate::data_dir::watermark_file::{self, EvictableSize};
 use crate::metrics::Metrics;
 use crate::system::clock;
 
@@ -39,7 +40,7 @@ pub struct SizeUsage {
 impl SizeUsage {
     /// Measures a store from outside a relay. `None` if there is no size limit.
     pub fn of(store: &Store, retention: &Retention) -> Result<Option<Self>, ReadError> {
-        let watermark = retention_floor::read(store.dir(), retention.bytes_max).map(|at| at.0);
+        let watermark = watermark_file::read(store.dir(), retention.bytes_max).map(|at| at.0);
         Ok(Self::measure(store, retention)?.map(|usage| Self { watermark, ..usage }))
     }
 
@@ -49,7 +50,7 @@ impl SizeUsage {
         let usage = Self::measure(store, &retention).ok()??;
         // These two change before events are evicted. Read them last, so that no event is missed.
         let evicted_bytes = metrics.bytes_sent_to_eviction.load(Ordering::Relaxed);
-        Some(Self { evicted_bytes, watermark: policy.current().floor.map(|at| at.0), ..usage })
+        Some(Self { evicted_bytes, watermark: policy.current().watermark.map(|at| at.0), ..usage })
     }
 
     fn measure(store: &Store, retention: &Retention) -> Result<Option<Self>, ReadError> {
@@ -69,7 +70,7 @@ impl SizeUsage {
     pub(super) fn is_evicting(&self) -> bool {
         let has_evicted = self.watermark.is_some() || self.evicted_bytes > 0;
         let limit = Retention { bytes_max: Some(self.bytes_max), ..Retention::default() };
-        has_evicted && limit.upholds_floor(self.used_bytes)
+        has_evicted && limit.upholds_watermark(self.used_bytes)
     }
 
     /// Says how much a relay is about to evict, if the store is over its limit.
@@ -78,9 +79,9 @@ impl SizeUsage {
             format!(
                 "the store holds {} of events, but store.events_bytes_max is {}, so up to {} are \
                  evicted now; {} would fit them all",
-                format_size(self.used_bytes),
-                format_size(self.bytes_max),
-                format_size(self.used_bytes - self.bytes_max),
+                ByteSize(self.used_bytes),
+                ByteSize(self.bytes_max),
+                ByteSize(self.used_bytes - self.bytes_max),
                 fitting_limit(self.used_bytes),
             )
         })
@@ -90,24 +91,18 @@ impl SizeUsage {
 /// Estimates from a sample how far back the evictable events reach, in seconds.
 pub fn history_s(store: &Store, retention: &Retention) -> Result<Option<u64>, ReadError> {
     let now = clock::now();
-    let sample =
-        Ranker::new(store, retention, &mut EvictionState::read(store, now), now).sample()?;
+    let arrivals = EvictionState::read(store, now).arrivals;
+    let sample = Ranker::new(store, retention, &arrivals, now).sample()?;
     Ok(history_start(sample.iter()).map(|since| now.0.saturating_sub(since.0)))
 }
 
 /// Returns a setting under which events of this size fit, with some space to grow.
 pub fn fitting_limit(bytes: u64) -> String {
-    let bytes = bytes + bytes / HEADROOM_DIVISOR;
-    let (unit, name) = if bytes >= 10 * GIB { (GIB, "GiB") } else { (MIB, "MiB") };
-    format!("store.events_bytes_max = \"{} {name}\"", bytes.div_ceil(unit))
+    limit_setting(bytes.saturating_add(bytes / HEADROOM_DIVISOR))
 }
 
-/// Formats a size for messages.
-pub fn format_size(bytes: u64) -> String {
-    let (unit, name) = match bytes {
-        GIB.. => (GIB, "GiB"),
-        MIB.. => (MIB, "MiB"),
-        _ => (1 << 10, "KiB"),
-    };
-    format!("{:.1} {name}", bytes as f64 / unit as f64)
+/// Returns the setting for a size limit of at least `bytes`.
+pub(crate) fn limit_setting(bytes: u64) -> String {
+    let (unit, name) = if bytes >= 10 * GIB { (GIB, "GiB") } else { (MIB, "MiB") };
+    format!("store.events_bytes_max = \"{} {name}\"", bytes.div_ceil(unit))
 }

@@ -1,5 +1,3 @@
-mod floods;
-
 use std::collections::HashSet;
 use std::ops::Range;
 
@@ -112,8 +110,7 @@ impl TestStore {
         let store = self.store.clone();
         let retention = self.retention.clone();
         let now = Timestamp(self.now);
-        let from = Start::default();
-        let pass = Pass { store: &store, retention: &retention, from, now, is_dry: false };
+        let pass = Pass { store: &store, retention: &retention, now, is_dry: false };
         let mut evictor = std::mem::take(&mut self.evictor);
         self.evictor.record.arrivals = evictor.record.arrivals.clone();
         let non_member_events = &|| Ok(Vec::new());
@@ -187,8 +184,7 @@ fn vanished_events_awaiting_removal_cause_no_eviction() {
     let request = factory.draft(0).kind(62).at(NOW).tag(&["relay", "ALL_RELAYS"]);
     let _uncommitted = admitter.admit(vec![parse(request.json())], now).unwrap();
 
-    let from = Start::default();
-    let pass = Pass { store: &store, retention: &retention, from, now, is_dry: false };
+    let pass = Pass { store: &store, retention: &retention, now, is_dry: false };
     assert_eq!(pass.run(&mut |_| Ok(true)).unwrap().total().bytes, 0);
 }
 
@@ -303,4 +299,53 @@ fn late_arrivals_older_than_evicted_events_are_all_evicted() {
     store.add(NOTE, OLD - 3..OLD);
     store.pass(|_, _| {});
     assert_eq!((store.count(0..OLD), store.count(OLD..NOW)), (0, 398));
+}
+
+#[test]
+fn file_with_floods_keeps_its_arrivals_and_rations_backfills_until_the_watermark_passes() {
+    let mut store = TestStore::with_capacity(100);
+    store.add(NOTE, OLD..OLD + 110);
+    let flood = serde_json::json!({
+        "seqs": [101, 110], "dates": [NOW, NOW], "dominant": [999], "known_through": null,
+        "has_requests": false, "has_others": true, "inboxes": "all",
+    });
+    let file = serde_json::json!({
+        "version": 1,
+        "arrivals": [[100, OLD + 100, "operator"], [110, NOW, "network"]],
+        "floods": {"list": [flood], "series": [NOW, NOW], "accepted_through": 0, "dated_through": NOW},
+        "synced_mirrors": ["ab"],
+        "is_in_use": false,
+    });
+    std::fs::write(store.store.dir().join("eviction.json"), file.to_string()).unwrap();
+    let journal = std::sync::Arc::new(Journal::open(&store.store));
+    let record = journal.record();
+    assert_eq!(record.arrivals.of(Seq(110)), Some((Timestamp(NOW), ArrivalSource::Network)));
+    assert!(journal.is_synced("ab") && journal.begin_backfill().is_none());
+    journal.update(&record.reach, Some(Timestamp(NOW)));
+    assert!(journal.begin_backfill().is_some());
+}
+
+#[test]
+fn daily_volume_ignores_a_recent_flood_and_a_few_ancient_events() {
+    let mut store = TestStore::with_capacity(600);
+    store.add(NOTE, [OLD - 900 * DAY; 8]);
+    store.add(NOTE, (0..600).map(|at| NOW - 60 * DAY + at * DAY / 10));
+    store.add(NOTE, [NOW; 200]);
+    let arrivals = &store.evictor.record.arrivals;
+    let ranker = ranker::Ranker::new(&store.store, &store.retention, arrivals, Timestamp(NOW));
+    let bytes_max = store.retention.bytes_max.unwrap();
+    let days = bytes_max / history_span::bytes_per_day(&ranker.sample().unwrap(), bytes_max);
+    assert!((59..=61).contains(&days), "{days}");
+}
+
+#[test]
+fn daily_volume_is_not_extrapolated_from_a_busy_first_hour() {
+    let mut store = TestStore::with_capacity(600);
+    store.add(NOTE, [NOW - 30 * DAY; 200]);
+    store.add(NOTE, (0..90).map(|at| NOW - 30 * DAY + at * DAY / 3));
+    let arrivals = &store.evictor.record.arrivals;
+    let ranker = ranker::Ranker::new(&store.store, &store.retention, arrivals, Timestamp(NOW));
+    let bytes_max = store.retention.bytes_max.unwrap();
+    let volume = history_span::bytes_per_day(&ranker.sample().unwrap(), bytes_max);
+    assert!((1..=bytes_max / 30).contains(&volume), "{volume} of {bytes_max}");
 }

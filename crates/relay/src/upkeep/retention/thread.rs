@@ -1,5 +1,5 @@
-//! A running relay's retention thread. It runs passes when `schedule` says so, and enforces the
-//! non-member quota between passes and between batches.
+//! A running relay's retention thread. It runs passes when `schedule` says so, and keeps the
+//! list of non-members' events up to date between passes and between batches.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -8,26 +8,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{Receiver, Sender, never, select};
+use crossbeam_channel::{Receiver, Sender, select};
 use zeolite_policy::Retention;
-use zeolite_proto::Seq;
+use zeolite_proto::{EventId, Seq};
 use zeolite_store::{ArchivePart, Store};
 
 use super::disk_pressure::{DiskEvictionBudget, DiskSpace, WriteCounters};
 use super::eviction::Evictor;
+use super::history_span::bytes_per_day;
 use super::priority_keys::PriorityKeys;
 use super::problems::EvictionProblems;
 use super::ranker::Ranker;
 use super::schedule::PassSchedule;
 use super::size_limit::SizeUsage;
 use super::watermark::EvictionWatermark;
-use super::{
-    Cause, CollectedAuthors, Context, EvictedIdsHandover, Journal, Pass, Report, Slice, Start,
-    exempt_excess,
-};
+use super::{Cause, CollectedAuthors, Context, EvictedIdsHandover, Journal, Pass, Report, Slice};
 use crate::data_dir::policy::PolicyState;
-use crate::data_dir::retention_floor::EvictableSize;
-use crate::ingest::{AdmitterInput, Queue, RetentionBrake, ThrottleScope};
+use crate::data_dir::watermark_file::EvictableSize;
+use crate::ingest::{AdmitterInput, DailyQuota, Queue, RetentionBrake, StoreBudget, ThrottleScope};
 use crate::limits::{
     PURGE_BATCH_EVENTS, RETENTION_FINAL_PASS_TIMEOUT, RETENTION_POLL_PERIOD,
     SIZE_LIMIT_OVERSHOOT_DIVISOR,
@@ -35,7 +33,10 @@ use crate::limits::{
 use crate::metrics::Metrics;
 use crate::metrics::problems::Condition;
 use crate::system::clock::{self, DeletionClock};
-use crate::upkeep::non_member_events::{NonMemberEvent, NonMemberEvents};
+use crate::upkeep::non_member_events::NonMemberEvents;
+
+/// How often the list of non-members' events is maintained.
+const NON_MEMBER_POLL_PERIOD: Duration = Duration::from_secs(1);
 
 pub(crate) struct RetentionThread {
     pub(crate) store: Store,
@@ -57,6 +58,7 @@ pub(crate) struct RetentionThread {
     pub(crate) grown: Receiver<()>,
     /// The events charged to the non-member quota. Set only on an allowlist relay.
     pub(crate) non_member_events: Option<RefCell<NonMemberEvents>>,
+    pub(crate) daily_quota: Option<Arc<DailyQuota>>,
     /// The people whose events are collected. Set only on a personal relay.
     pub(crate) collected: Option<CollectedAuthors>,
     /// The persisted eviction state. Set only for a store with a size limit.
@@ -68,12 +70,10 @@ pub(crate) struct RetentionThread {
 struct State<'a> {
     retention: Retention,
     size: EvictableSize,
-    floor: &'a mut EvictionWatermark,
+    watermark: &'a mut EvictionWatermark,
     evictor: Evictor,
     disk: DiskEvictionBudget,
     problem_counts: EvictionProblems,
-    /// The [`exempt_excess`] that remained after the last pass.
-    exempt_excess: u64,
 }
 
 impl State<'_> {
@@ -90,48 +90,43 @@ impl State<'_> {
 impl RetentionThread {
     pub(crate) fn run(self) {
         let policy = Arc::clone(&self.policy);
-        let mut floor = EvictionWatermark::new(self.store.clone(), policy, &self.handover);
+        let mut watermark = EvictionWatermark::new(self.store.clone(), policy, &self.handover);
         // Wait until the relay serves, so that a rolled-back configuration removes nothing.
         let has_started = self.start.recv().is_ok();
         if has_started {
-            floor.start();
-            self.run_passes(&mut floor);
+            watermark.start();
+            self.run_passes(&mut watermark);
         }
-        floor.hand_over(&self.handover);
-        let Self { admitter, non_member_events, journal, .. } = self;
-        // The admitter keeps storing events until all senders are dropped, so drop ours and drain.
-        drop(admitter);
-        if let Some(mut list) = non_member_events.map(RefCell::into_inner) {
-            while let Ok(arrived) = list.arrivals.recv() {
-                list.add(arrived);
-            }
-        }
-        if let Some(journal) = journal.filter(|_| has_started) {
+        watermark.hand_over(&self.handover);
+        if let Some(journal) = self.journal.filter(|_| has_started) {
             journal.close();
         }
     }
 
-    fn run_passes(&self, floor: &mut EvictionWatermark) {
+    fn budget(&self) -> Option<&StoreBudget> {
+        self.daily_quota.as_ref()?.budget.as_ref()
+    }
+
+    fn run_passes(&self, watermark: &mut EvictionWatermark) {
         let retention = self.policy.current().rules.retention.clone();
         self.metrics.events_bytes_max.set(retention.bytes_max.unwrap_or_default() as f64);
         if retention.keeps_all() && self.non_member_events.is_none() {
             // Nothing to remove, but keep recording arrival times in the journal until shutdown.
-            while self.journal.is_some() && self.wait_enforcing_quota(self.period) {}
+            while self.journal.is_some() && self.wait(self.period) {}
             return;
         }
         let size = EvictableSize::new(&self.store, &retention);
         let mut state = State {
             retention,
             size,
-            floor,
-            evictor: Evictor::with_journal(self.journal.clone()),
+            watermark,
+            evictor: Evictor::default(),
             disk: DiskEvictionBudget::new(self.write_counters()),
             problem_counts: EvictionProblems::default(),
-            exempt_excess: 0,
         };
         self.report_initial_excess();
         loop {
-            let schedule = self.run_pass(&mut state, &|pause| self.wait_enforcing_quota(pause));
+            let schedule = self.run_pass(&mut state, &|pause| self.wait(pause));
             if !self.await_next_pass(&mut state, &schedule) {
                 break;
             }
@@ -165,20 +160,18 @@ impl RetentionThread {
         let write_counters = self.write_counters();
         let passed = self.remove_and_throttle(state, &mut schedule, pause);
         self.brake.borrow_mut().set(None);
-        state.floor.save();
+        state.watermark.save();
         if let Some(journal) = &self.journal {
-            let loss = state
-                .evictor
-                .record
-                .reach
-                .shrinkage_warning(self.policy.current().floor, clock::steady());
+            let watermark = self.policy.current().watermark;
+            let usual = self.budget().map_or(0, StoreBudget::usual_bytes_per_day);
+            let bytes_max = state.retention.bytes_max.unwrap_or_default();
+            let reach = &mut state.evictor.record.reach;
+            let loss = reach.shrinkage_warning(watermark, clock::steady(), usual, bytes_max);
             self.metrics.problems.set(Condition::HistoryShrinking, loss);
-            state.evictor.record.floods.on_watermark(self.policy.current().floor);
-            journal.update(&state.evictor.record);
+            journal.update(reach, watermark);
             journal.save();
         }
-        let counts = mem::take(&mut state.evictor.counts);
-        state.problem_counts.add(counts, Instant::now());
+        state.problem_counts.add(mem::take(&mut state.evictor.disk_events), Instant::now());
         if DiskSpace::of(&self.store).can_grow(self.file_size_and_capacity()) {
             state.problem_counts.clear_disk_pressure();
         }
@@ -192,12 +185,9 @@ impl RetentionThread {
                 }
                 log(&report);
                 evicted_bytes = report.size.bytes;
-                let left = exempt_bytes.saturating_sub(counts.deletion_bytes);
-                state.exempt_excess = exempt_excess(&state.retention, left);
             }
             Err(error) => {
                 state.evictor.reset_scans();
-                state.exempt_excess = self.store.stored_bytes().unwrap_or_default();
                 tracing::error!(%error, "a retention pass failed");
             }
         }
@@ -228,24 +218,11 @@ impl RetentionThread {
     fn await_next_pass(&self, state: &mut State<'_>, schedule: &PassSchedule) -> bool {
         let start = Instant::now();
         let mut pause = Duration::ZERO;
-        // Growth in exempt events also triggers a pass, as it may be a flood of deletion requests.
-        let excess = |state: &State<'_>| {
-            let stored_bytes = self.store.stored_bytes().unwrap_or_default();
-            exempt_excess(&state.retention, stored_bytes.saturating_sub(state.bytes()))
-        };
-        let overdraft = state.retention.bytes_max.unwrap_or(0) / SIZE_LIMIT_OVERSHOOT_DIVISOR;
-        let excess_max = state.exempt_excess + overdraft;
-        while self.wait_enforcing_quota(pause) {
+        while self.wait(pause) {
             if state.size.has_room().unwrap_or(false) {
-                state.floor.clear_after(self.period);
-                if let Some(list) = &self.non_member_events
-                    && list.borrow_mut().clear_watermarks_after(self.period)
-                {
-                    self.policy.notify_space_freed();
-                }
+                state.watermark.clear_after(self.period);
             }
             if schedule.is_next_due(state.bytes(), start.elapsed(), self.period)
-                || excess(state) > excess_max
                 || (self.disk_eviction_budget(state) > 0
                     && schedule.is_due_for_disk(start.elapsed()))
             {
@@ -253,6 +230,8 @@ impl RetentionThread {
             }
             pause = if state.retention.bytes_max.is_some() {
                 RETENTION_POLL_PERIOD
+            } else if self.non_member_events.is_some() {
+                NON_MEMBER_POLL_PERIOD
             } else {
                 self.period
             };
@@ -260,56 +239,32 @@ impl RetentionThread {
         false
     }
 
-    /// Enforces the non-member quota for `time`, or until the store grows. False on shutdown.
-    fn wait_enforcing_quota(&self, time: Duration) -> bool {
-        let end = Instant::now() + time;
+    /// Waits for `time`, or until the store grows. Returns false on shutdown.
+    fn wait(&self, time: Duration) -> bool {
         if let Some(journal) = &self.journal {
             journal.record_arrivals();
         }
-        let list = self.non_member_events.as_ref();
-        let mut arrivals = list.map_or_else(never, |list| list.borrow().arrivals.clone());
-        loop {
-            if let Some(Err(error)) = list.map(|list| self.enforce_quota(&mut list.borrow_mut())) {
-                tracing::error!(%error, "cannot evict non-members' events");
-            }
-            let left = end.saturating_duration_since(Instant::now());
-            select! {
-                recv(self.stop) -> _ => return false,
-                recv(self.grown) -> grown => return grown.is_ok(),
-                recv(arrivals) -> arrived => match (arrived, list) {
-                    (Ok(arrived), Some(list)) => list.borrow_mut().add(arrived),
-                    _ => arrivals = never(),
-                },
-                default(left) => return true,
-            }
-            if left.is_zero() {
-                return true;
-            }
+        if let Some(list) = &self.non_member_events
+            && let Err(error) = self.maintain_quota(&mut list.borrow_mut())
+        {
+            tracing::error!(%error, "cannot update the list of non-members' events");
+        }
+        select! {
+            recv(self.stop) -> _ => false,
+            recv(self.grown) -> grown => grown.is_ok(),
+            default(time) => true,
         }
     }
 
-    fn enforce_quota(&self, list: &mut NonMemberEvents) -> anyhow::Result<()> {
+    fn maintain_quota(&self, list: &mut NonMemberEvents) -> anyhow::Result<()> {
         // Register the counter first, so that it exists even if nothing is removed.
-        let removed =
-            self.metrics.counter(&self.metrics.retention_removed, &[("rule", "strangers")]);
+        _ = self.metrics.counter(&self.metrics.retention_removed, &[("rule", "strangers")]);
         // The store cannot write, and has already logged why.
         if self.store.refuses_because().is_some() && !self.store.is_full() {
             return Ok(());
         }
         let policy = Arc::clone(&self.policy.current());
-        let excess = list.select_over_quota(&policy)?;
-        if !excess.is_empty() {
-            list.record_evictions(&excess);
-            for part in excess.chunks(PURGE_BATCH_EVENTS) {
-                let seqs = part.iter().map(|found| found.seq).collect();
-                AdmitterInput::send_and_wait(&self.admitter, |done| AdmitterInput::Remove {
-                    seqs,
-                    done,
-                })?;
-                removed.increment(part.len() as u64);
-            }
-            list.on_evicted(&excess);
-        }
+        list.maintain(&policy)?;
         for ids in mem::take(&mut list.gone).chunks(PURGE_BATCH_EVENTS) {
             let parts = ids.iter().copied().map(ArchivePart::Event).collect();
             AdmitterInput::send_and_wait(&self.admitter, |done| AdmitterInput::WipeArchive {
@@ -318,7 +273,7 @@ impl RetentionThread {
             })?;
         }
         self.metrics.problems.set(Condition::NonMemberQuotaFull, list.problem());
-        self.metrics.stranger_bytes.set(list.bytes() as f64);
+        self.metrics.stranger_bytes.set(list.quota.listed_bytes() as f64);
         Ok(())
     }
 
@@ -329,16 +284,19 @@ impl RetentionThread {
         pause: &dyn Fn(Duration) -> bool,
     ) -> anyhow::Result<Report> {
         let disk_eviction_budget = self.disk_eviction_budget(state);
-        let State { retention, size, floor, evictor, .. } = state;
+        let State { retention, size, watermark, evictor, .. } = state;
         let now = self.clock.now();
         let present = clock::steady();
         if let Some(journal) = &self.journal {
             evictor.record = journal.record();
-            let sample =
-                Ranker::new(&self.store, retention, &mut evictor.record, present).sample()?;
+            let arrivals = &evictor.record.arrivals;
+            let sample = Ranker::new(&self.store, retention, arrivals, present).sample()?;
+            if let Some((budget, bytes_max)) = self.budget().zip(retention.bytes_max) {
+                budget.set_history(bytes_per_day(&sample, bytes_max));
+            }
             evictor.record.reach.record(
                 &sample,
-                self.policy.current().floor,
+                self.policy.current().watermark,
                 journal.start,
                 present,
             );
@@ -352,15 +310,14 @@ impl RetentionThread {
                 present,
             )?);
         }
-        let from = Start::default();
-        let pass = Pass { store: &self.store, retention, from, now, is_dry: false };
+        let pass = Pass { store: &self.store, retention, now, is_dry: false };
         let mut start = Instant::now();
-        let listed: RefCell<HashMap<Seq, NonMemberEvent>> = RefCell::default();
+        let listed: RefCell<HashMap<Seq, EventId>> = RefCell::default();
         let non_member_events = || {
             let Some(list) = &self.non_member_events else { return Ok(Vec::new()) };
             let policy = Arc::clone(&self.policy.current());
             let found = list.borrow_mut().sweep(&policy)?;
-            listed.replace(found.iter().map(|found| (found.seq, *found)).collect());
+            listed.replace(found.iter().map(|found| (found.seq, found.charge.entry.id)).collect());
             Ok(found)
         };
         let mut evicted = Vec::new();
@@ -371,13 +328,7 @@ impl RetentionThread {
             disk_eviction_budget,
         };
         let report = pass.run_with(context, &mut |slice| {
-            if let Some(list) = &self.non_member_events {
-                let mut listed = listed.borrow_mut();
-                let going: Vec<_> =
-                    slice.seqs.iter().filter_map(|seq| listed.remove(seq)).collect();
-                list.borrow_mut().record_evictions(&going);
-                evicted.extend(going);
-            }
+            evicted.extend(slice.seqs.iter().filter_map(|seq| listed.borrow_mut().remove(seq)));
             // Throttle publishers only for non-empty batches, since a fruitless scan can be slow.
             let for_disk = || {
                 (disk_eviction_budget > 0 && DiskSpace::of(&self.store).is_low())
@@ -387,7 +338,7 @@ impl RetentionThread {
             let waiting = waiting.filter(|_| !slice.seqs.is_empty());
             self.brake.borrow_mut().set(waiting);
             let removed_bytes = slice.bytes;
-            self.remove(slice, floor)?;
+            self.remove(slice, watermark)?;
             schedule.on_slice(removed_bytes, start.elapsed());
 
             let bytes = size.bytes()?;
@@ -401,24 +352,34 @@ impl RetentionThread {
             Ok(should_continue)
         })?;
         if let Some(list) = &self.non_member_events {
-            list.borrow_mut().on_evicted(&evicted);
+            list.borrow().release(evicted.into_iter());
         }
         Ok(report)
     }
 
-    fn remove(&self, slice: Slice, floor: &mut EvictionWatermark) -> anyhow::Result<()> {
+    fn remove(&self, slice: Slice, watermark: &mut EvictionWatermark) -> anyhow::Result<()> {
         let events = slice.events() as u64;
         if events == 0 {
             return Ok(());
         }
         if slice.cause == Cause::Size {
-            floor.raise(&slice)?;
+            watermark.raise(&slice)?;
             self.metrics.bytes_sent_to_eviction.fetch_add(slice.bytes, Ordering::Relaxed);
         }
-        AdmitterInput::send_and_wait(&self.admitter, |done| match slice.cause {
-            Cause::Archive => AdmitterInput::WipeArchive { parts: slice.archived, done },
-            Cause::Rule(_) | Cause::Size => AdmitterInput::Remove { seqs: slice.seqs, done },
-        })?;
+        let remove = || {
+            AdmitterInput::send_and_wait(&self.admitter, |done| match slice.cause {
+                Cause::Archive => {
+                    AdmitterInput::WipeArchive { parts: slice.archived.clone(), done }
+                }
+                Cause::Rule(_) | Cause::Size => {
+                    AdmitterInput::Remove { seqs: slice.removal_stack(), done }
+                }
+            })
+        };
+        match self.budget().filter(|_| slice.cause == Cause::Size) {
+            Some(budget) => budget.evict(slice.bytes, slice.watermark, remove)?,
+            None => remove()?,
+        }
         slice.cause.counter(&self.metrics).increment(events);
         if slice.cause == Cause::Size {
             self.metrics.evicted_bytes.increment(slice.bytes);

@@ -1,6 +1,6 @@
 //! Rejects evicted events until the store has free space again.
 //!
-//! The eviction watermark (`Policy::floor`) rejects old events by `created_at`. Newer ones are
+//! The eviction watermark (`Policy::watermark`) rejects old events by `created_at`. Newer ones are
 //! tracked by id instead, or a mirror would fetch them again and displace later events.
 
 use std::mem;
@@ -14,9 +14,8 @@ use zeolite_proto::Timestamp;
 use zeolite_store::{ReadError, Store};
 
 use super::Slice;
-use super::ranker::is_deletion;
 use crate::data_dir::policy::PolicyState;
-use crate::data_dir::retention_floor;
+use crate::data_dir::watermark_file;
 use crate::limits::WATERMARK_SAVE_PERIOD;
 use crate::system::clock;
 
@@ -59,7 +58,7 @@ impl EvictionWatermark {
             *policy.evicted.write() = evicted.ids;
             removed_at = Some(evicted.removed_at);
         }
-        Self { store, policy, saved: current.floor, saved_at: None, removed_at }
+        Self { store, policy, saved: current.watermark, saved_at: None, removed_at }
     }
 
     pub(super) fn start(&mut self) {
@@ -80,8 +79,8 @@ impl EvictionWatermark {
     /// Raises the watermark and records the ids that it doesn't cover. Call before evicting
     /// `slice`.
     pub(super) fn raise(&mut self, slice: &Slice) -> Result<(), ReadError> {
-        if slice.floor > self.policy.current().floor {
-            self.policy.set_floor(slice.floor);
+        if slice.watermark > self.policy.current().watermark {
+            self.policy.set_watermark(slice.watermark);
         }
         if self.saved_at.is_none_or(|at| at.elapsed() >= WATERMARK_SAVE_PERIOD) {
             self.save();
@@ -92,15 +91,11 @@ impl EvictionWatermark {
         let snapshot = self.store.snapshot()?;
         for seq in &slice.seqs {
             let Some(event) = snapshot.get(*seq)? else { continue };
-            if !policy.rules.retention.refuses(event, now, policy.floor) {
+            if !policy.rules.retention.refuses(event, now, policy.watermark) {
                 self.policy.evicted.write().insert(&event.id(), 0);
             }
-            // Floods of deletion requests are evicted even below the size limit, so free space must
-            // not make the mirrors fetch them again.
-            if !is_deletion(event) {
-                self.removed_at = Some(Instant::now());
-            }
         }
+        self.removed_at = Some(Instant::now());
         Ok(())
     }
 
@@ -109,11 +104,11 @@ impl EvictionWatermark {
     pub(super) fn clear_after(&mut self, delay: Duration) {
         let is_due = match self.removed_at {
             Some(at) => at.elapsed() >= delay,
-            None => self.policy.current().floor.is_some(),
+            None => self.policy.current().watermark.is_some(),
         };
         if is_due {
             self.removed_at = None;
-            self.policy.set_floor(None);
+            self.policy.set_watermark(None);
             self.policy.evicted.write().clear();
             self.policy.notify_space_freed();
             self.save();
@@ -121,17 +116,17 @@ impl EvictionWatermark {
     }
 
     pub(super) fn save(&mut self) {
-        let floor = self.policy.current().floor;
-        if floor != self.saved {
+        let watermark = self.policy.current().watermark;
+        if watermark != self.saved {
             self.saved_at = Some(Instant::now());
-            self.write(floor);
+            self.write(watermark);
         }
     }
 
-    fn write(&mut self, floor: Option<Timestamp>) {
+    fn write(&mut self, watermark: Option<Timestamp>) {
         let bytes_max = self.policy.current().rules.retention.bytes_max.unwrap_or(u64::MAX);
-        match retention_floor::write(self.store.dir(), bytes_max, floor) {
-            Ok(()) => self.saved = floor,
+        match watermark_file::write(self.store.dir(), bytes_max, watermark) {
+            Ok(()) => self.saved = watermark,
             Err(error) => tracing::warn!(%error, "the retention progress could not be saved"),
         }
     }

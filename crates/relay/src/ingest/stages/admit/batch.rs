@@ -39,7 +39,7 @@ pub(crate) struct StoreCandidate {
     pub(crate) replica: Option<Event>,
     /// For a client's event, the sender to remember if it is stored.
     pub(crate) sent: Option<RecentEvent>,
-    /// The charge against the sender's daily quota, if any.
+    /// The charge against the sender's daily quota and the write budget, if any.
     pub(crate) debit: Option<Debit>,
     /// The store's decision. It stays `None` for a deletion request that takes several batches.
     pub(crate) outcome: Option<Outcome>,

@@ -7,8 +7,8 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender, never, unbounded};
 use tokio::sync::oneshot;
 use zeolite_mirror::Settings;
-use zeolite_plugin::{Decision, Runner};
-use zeolite_policy::{Rules, push_stream_question};
+use zeolite_plugin::{Decision, Runner, push_stream_question};
+use zeolite_policy::Rules;
 use zeolite_proto::{Event, Outcome};
 
 use super::PolicyRefusals;

@@ -6,7 +6,6 @@
 //! | from a client | becomes unread input of its connection | the same | gets [`RECALLED`] |
 //! | from a mirror | is submitted to the next core | is fetched again | is fetched again |
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
@@ -21,10 +20,10 @@ use crate::ingest::origin::SenderId;
 const GRACE_PERIOD: Duration = Duration::from_millis(250);
 
 /// The outcome of a recalled event. The `error` prefix makes clients and mirrors retry.
-pub(crate) const RECALLED: Outcome = Outcome::Blocked(Reason {
-    prefix: Prefix::Error,
-    text: Cow::Borrowed("the relay is stopping and has not stored this event; send it again"),
-});
+pub(crate) const RECALLED: Outcome = Outcome::Blocked(Reason::fixed(
+    Prefix::Error,
+    "the relay is stopping and has not stored this event; send it again",
+));
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecallCause {

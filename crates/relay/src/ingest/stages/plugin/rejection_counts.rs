@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use zeolite_policy::Ruling;
+use zeolite_plugin::PluginVerdict;
 use zeolite_proto::{EventId, Outcome};
 
 use crate::limits::PLUGIN_REASONS_MAX;
@@ -35,12 +35,12 @@ impl PolicyRefusals {
         &self,
         mirror: Option<&str>,
         id: EventId,
-        ruling: Ruling,
+        ruling: PluginVerdict,
     ) -> Option<Outcome> {
         let (mut reason, outcome) = match ruling {
-            Ruling::Accept => return None,
-            Ruling::Reject(reason) => (reason.to_string(), Outcome::Blocked(reason)),
-            Ruling::ShadowReject => ("shadowReject".to_owned(), Outcome::ShadowBlocked),
+            PluginVerdict::Accept => return None,
+            PluginVerdict::Reject(reason) => (reason.to_string(), Outcome::Blocked(reason)),
+            PluginVerdict::ShadowReject => ("shadowReject".to_owned(), Outcome::ShadowBlocked),
         };
         let mut all = self.0.lock();
         let is_of_source = |known: &PolicyRefusal| known.mirror.as_deref() == mirror;
@@ -80,9 +80,9 @@ mod tests {
         let refusals = PolicyRefusals::default();
         let id = EventId([0; 32]);
         for number in 0..100 {
-            refusals.count(None, id, Ruling::Reject(Reason::blocked(number.to_string())));
+            refusals.count(None, id, PluginVerdict::Reject(Reason::blocked(number.to_string())));
         }
-        refusals.count(Some("m"), id, Ruling::ShadowReject);
+        refusals.count(Some("m"), id, PluginVerdict::ShadowReject);
         let all = refusals.list();
         assert_eq!(all.len(), PLUGIN_REASONS_MAX + 2);
         assert_eq!(all[0].reason, OTHER_REASONS);

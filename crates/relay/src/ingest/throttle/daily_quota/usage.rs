@@ -65,7 +65,7 @@ impl Usage {
     }
 }
 
-fn ipv6_site_prefix(address: IpAddr) -> Option<IpAddr> {
+pub(super) fn ipv6_site_prefix(address: IpAddr) -> Option<IpAddr> {
     let IpAddr::V6(address) = address.to_canonical() else { return None };
     Some(Ipv6Addr::from_bits(address.to_bits() >> 80 << 80).into())
 }

@@ -1,4 +1,4 @@
-//! Warns if a public relay has no rate limits, or if its metrics may be publicly readable.
+//! Warns if a public relay has no rate limits.
 
 use std::net::SocketAddr;
 
@@ -7,33 +7,11 @@ use zeolite_mirror::RelayAddress;
 use crate::config::Config;
 use crate::metrics::problems::{Condition, Problems};
 
-const TOR_METRICS_WARNING: &str = "clients of Tor or I2P seem to be on this machine, so they can read \
-    /metrics and share the limits of one address; set metrics.listen, and see docs/tls.md#tor";
-
-const PROXIED_METRICS_WARNING: &str = "/metrics is public if the reverse proxy forwards no client IP, and \
-    shows when private messages arrive; set metrics.listen, for example to \"127.0.0.1:7448\"";
-
-/// Warns if Tor, I2P or a proxy may make remote clients look local, which exposes `/metrics`.
-fn metrics_warning(config: &Config) -> Option<&'static str> {
-    let urls = &config.relay.urls;
-    let is_tls = |url: &String| RelayAddress::parse(url).is_ok_and(|address| address.is_tls());
-    let has_proxy = !config.clients.trusted_proxies.is_empty()
-        || (config.tls.key_file.is_none() && urls.iter().any(is_tls));
-    if config.metrics.listen.is_some() {
-        None
-    } else if urls.iter().any(|url| is_tor_or_i2p(url)) {
-        Some(TOR_METRICS_WARNING)
-    } else {
-        has_proxy.then_some(PROXIED_METRICS_WARNING)
-    }
-}
-
 pub(super) fn report(problems: &Problems, config: &Config, addr: SocketAddr) {
     let urls = &config.relay.urls;
     // All Tor and I2P clients share one IP address, so don't recommend per-IP limits for them.
     let is_only_anonymous = !urls.is_empty() && urls.iter().all(|url| is_tor_or_i2p(url));
     let limits = missing_limits(config, addr).filter(|_| !is_only_anonymous);
-    problems.set(Condition::MetricsPublic, metrics_warning(config).map(str::to_owned));
     problems.set(Condition::RateLimitsMissing, limits);
 }
 
@@ -102,10 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn onion_url_warns_unless_metrics_listen_is_set() {
+    fn onion_only_relay_is_not_advised_to_set_per_ip_limits() {
         let warning_of = |toml: &str| warnings(&config(toml), "0.0.0.0:1".parse().unwrap());
-        assert_eq!(warning_of("relay.urls = ['a.example', 'a.onion']")[0], TOR_METRICS_WARNING);
-        assert!(warning_of("relay.urls = ['a.onion']\nmetrics.listen = '127.0.0.1:2'").is_empty());
+        assert_eq!(warning_of("relay.urls = ['a.example', 'a.onion']").len(), 1);
+        assert!(warning_of("relay.urls = ['a.onion']").is_empty());
     }
 
     #[test]

@@ -42,7 +42,7 @@ impl EvictableSize {
         // A read-only store has no reserve, and does not know its free space.
         let is_disk_tight = self.store.reserve_bytes() > 0
             && (self.store.room_bytes() as u64) < bytes / FREE_SPACE_DIVISOR;
-        Ok(!is_disk_tight && !self.retention.upholds_floor(bytes))
+        Ok(!is_disk_tight && !self.retention.upholds_watermark(bytes))
     }
 
     /// The size of the non-exempt events, or 0 if there is no size limit.

@@ -1,4 +1,4 @@
-//! Persists the eviction watermark, or "floor": the `created_at` up to which events were evicted.
+//! Persists the eviction watermark: the `created_at` up to which events were evicted.
 
 mod evictable_size;
 
@@ -15,12 +15,13 @@ pub(crate) use self::evictable_size::EvictableSize;
 use crate::data_dir::{read_json, write_json};
 use crate::system::clock;
 
-pub const FILE: &str = "retention.json";
+pub(crate) const FILE: &str = "retention.json";
 
 #[derive(Serialize, Deserialize)]
 struct WatermarkFile {
     bytes_max: u64,
-    floor: u64,
+    #[serde(rename = "floor")]
+    watermark: u64,
 }
 
 /// Reads the watermark, unless the size limit has since been raised or removed. It is clamped to
@@ -31,7 +32,9 @@ pub fn read(dir: &Path, bytes_max: Option<u64>) -> Option<Timestamp> {
         tracing::warn!(%error, "{} is unreadable and was ignored", dir.join(FILE).display());
         None
     })?;
-    bytes_max.filter(|max| *max <= kept.bytes_max).map(|_| Timestamp(kept.floor).min(clock::now()))
+    bytes_max
+        .filter(|max| *max <= kept.bytes_max)
+        .map(|_| Timestamp(kept.watermark).min(clock::now()))
 }
 
 /// Whether a watermark is saved although the store has space again, as after `delete`. Read-only.
@@ -62,15 +65,15 @@ pub(crate) fn request_mirror_refetch(dir: &Path) {
     }
 }
 
-/// Saves the watermark and its size limit, or deletes the file if `floor` is `None`.
-pub fn write(dir: &Path, bytes_max: u64, floor: Option<Timestamp>) -> io::Result<()> {
-    let Some(floor) = floor else {
+/// Saves the watermark and its size limit, or deletes the file if `watermark` is `None`.
+pub fn write(dir: &Path, bytes_max: u64, watermark: Option<Timestamp>) -> io::Result<()> {
+    let Some(watermark) = watermark else {
         return match fs::remove_file(dir.join(FILE)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         };
     };
-    write_json(dir, FILE, &WatermarkFile { bytes_max, floor: floor.0 })
+    write_json(dir, FILE, &WatermarkFile { bytes_max, watermark: watermark.0 })
 }
 
 #[cfg(test)]
@@ -94,7 +97,7 @@ mod tests {
         write(dir, 100, Some(Timestamp(u64::MAX))).unwrap();
         assert!(
             read(dir, Some(100)) <= Some(clock::now()),
-            "an old file with a floor in the future"
+            "an old file with a watermark in the future"
         );
         fs::write(dir.join(FILE), "{").unwrap();
         assert_eq!(read(dir, Some(100)), None);
