@@ -10,7 +10,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-use clap::{Arg, ArgAction, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use self::admin_help::admin_help;
 use self::init_and_invite::{INIT_HELP, INVITE_HELP};
@@ -92,6 +92,17 @@ pub enum Command {
     /// Import events from files, even while the relay is running
     #[command(after_long_help = IMPORT_HELP)]
     Import(ImportArgs),
+    /// Sync with another relay, even while this one is running
+    ///
+    /// For example: zeolite-relay mirror --from wss://relay.example --once
+    ///
+    /// The relay's rules apply whether or not it is running. Unlike `zeolite-mirror --config`, this
+    /// command never runs the mirrors in the configuration file.
+    Mirror {
+        /// The flags of zeolite-mirror, such as --from URL and --once; see `zeolite-mirror --help`
+        #[arg(value_name = "FLAG", trailing_var_arg = true, allow_hyphen_values = true)]
+        flags: Vec<OsString>,
+    },
     /// Export events as NDJSON (one JSON event per line)
     #[command(after_long_help = EXPORT_HELP)]
     Export(ExportArgs),
@@ -127,7 +138,7 @@ pub enum Command {
     #[command(after_long_help = BACKUP_HELP)]
     Backup(BackupArgs),
     /// Restore a backup, keeping what has been stored since
-    #[command(after_long_help = RESTORE_HELP, args = ExtraArgs::of_restore())]
+    #[command(after_long_help = RESTORE_HELP)]
     Restore(RestoreArgs),
     /// Recover everything readable from a corrupt store
     #[command(after_long_help = REPAIR_HELP)]
@@ -191,7 +202,7 @@ pub struct ImportArgs {
     /// Extra CA certificates (PEM) to trust for wss://
     #[arg(long, value_name = "FILE", requires = "to")]
     pub ca: Option<PathBuf>,
-    /// Exit with code 3 if any line is rejected
+    /// Exit with code 3 rather than 1 if an input has no readable event
     #[arg(long)]
     pub strict: bool,
     /// Apply the configured write policy, retention rules and moderation decisions. The write
@@ -201,12 +212,12 @@ pub struct ImportArgs {
     /// Skip signature verification; use only for zeolite's own exports
     #[arg(long, conflicts_with = "to")]
     pub no_verify: bool,
-    /// Accept protected events (NIP-70), which normally only their authors may publish; meant for
-    /// this relay's own exports
+    /// Accept protected events (NIP-70) even though the store is not members-only; meant for this
+    /// relay's own exports
     #[arg(long, conflicts_with = "to")]
     pub protected: bool,
-    /// Also import files that their source kept private, such as haven's private.jsonl. Anyone who
-    /// can read from the relay can then read those events
+    /// Also import files that their source kept private, such as haven's private.jsonl, and with
+    /// --to, also send private kinds. Anyone who can read from the relay may then read those events
     #[arg(long)]
     pub private: bool,
 }
@@ -247,7 +258,7 @@ pub enum Order {
 
 #[derive(Args, Debug)]
 pub struct ScanArgs {
-    /// NIP-01 filters; an event that matches any of them is printed once
+    /// NIP-01 filters, or a JSON array of them; an event that matches any of them is printed once
     #[arg(value_name = "FILTER", required = true)]
     pub filters: Vec<String>,
     /// Print only the number of matching events, ignoring any limit
@@ -289,7 +300,7 @@ pub struct BackupArgs {
     /// Output directory, which must not exist yet; with --keep, the directory for all the copies
     #[arg(value_name = "OUT")]
     pub out: PathBuf,
-    /// Add a dated copy to OUT, verify it, and then remove all but the newest N
+    /// Add a dated copy to OUT, and then remove all but the newest N
     #[arg(long, value_name = "N", value_parser = copy_count)]
     pub keep: Option<NonZeroUsize>,
 }
@@ -306,23 +317,10 @@ pub struct RestoreArgs {
     /// Build the restored store and print the summary, but then discard it
     #[arg(long)]
     pub dry_run: bool,
-}
-
-/// Flags that the released argument structs have no field for.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ExtraArgs {
-    pub(crate) merge_other_relay: bool,
-}
-
-impl ExtraArgs {
-    const MERGE_OTHER_RELAY: &str = "merge-other-relay";
-
-    fn of_restore() -> [Arg; 1] {
-        let flag = Arg::new(Self::MERGE_OTHER_RELAY).long(Self::MERGE_OTHER_RELAY);
-        let help = "Restore the backup even though it is of a relay with other URLs, and merge the \
-                    events and members of both";
-        [flag.action(ArgAction::SetTrue).help(help)]
-    }
+    /// Restore the backup even though it may be of another relay, and merge the events and members of
+    /// both
+    #[arg(long)]
+    pub merge_other_relay: bool,
 }
 
 #[derive(Args, Debug)]
@@ -336,24 +334,10 @@ pub struct RebuildArgs {
     pub in_place: bool,
 }
 
-/// Unused, and kept for backward compatibility.
-#[derive(Args, Debug)]
-pub struct OutArgs {
-    /// Output directory, which must not exist yet
-    #[arg(value_name = "OUT")]
-    pub out: PathBuf,
-}
-
 impl Cli {
     /// Parses a command line. Unlike [`Parser::try_parse_from`], this merges the `--set` flags from
     /// before and after the subcommand.
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        Self::read_with_extra(line).map(|(cli, _)| cli)
-    }
-
-    pub(crate) fn read_with_extra(
-        line: impl IntoIterator<Item = OsString>,
-    ) -> Result<(Self, ExtraArgs), clap::Error> {
         let program = || {
             let program = Self::command().mut_arg("set", |set| set.global(false));
             let set = program.get_arguments().find(|arg| arg.get_id() == "set").cloned();
@@ -368,9 +352,7 @@ impl Cli {
         let after_command =
             matches.subcommand().and_then(|(_, command)| command.get_many::<String>("set"));
         cli.settings.set.extend(after_command.into_iter().flatten().cloned());
-        let restore = matches.subcommand_matches("restore");
-        let merge_other_relay = restore.is_some_and(|it| it.get_flag(ExtraArgs::MERGE_OTHER_RELAY));
-        Ok((cli, ExtraArgs { merge_other_relay }))
+        Ok(cli)
     }
 
     /// Returns `--listen`, which may appear before or after `serve`.

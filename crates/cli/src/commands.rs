@@ -23,7 +23,7 @@ mod restore;
 pub(crate) mod restore_lines;
 mod retention;
 mod search;
-mod startup_wait;
+pub(crate) mod startup_wait;
 mod stats;
 mod status;
 mod store;
@@ -36,13 +36,12 @@ use std::process::ExitCode;
 use anyhow::Context;
 use zeolite_settings::secrets::hide_possible_secrets;
 
-use crate::args::{Cli, Command, ExtraArgs, Settings};
+use crate::args::{Cli, Command, Settings};
+use zeolite_relay::cli::control::RunningRelay;
+use zeolite_relay::cli::service::MirrorProcess;
+use zeolite_relay::cli::{crash, data_dir, identity, permissions};
 use zeolite_relay::config::{self, Config, Resolved};
-use zeolite_relay::data_dir;
-use zeolite_relay::service::control::RunningRelay;
-use zeolite_relay::service::mirror_process::MirrorProcess;
 use zeolite_relay::service::{self, Loader};
-use zeolite_relay::system::{crash, identity, permissions};
 
 /// The result of a command that did not fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,18 +78,8 @@ impl From<Exit> for ExitCode {
 }
 
 /// Parses the process's command line, and runs the command.
-#[doc(hidden)]
-pub fn main_from_command_line() -> ExitCode {
-    let read = Cli::read_with_extra(std::env::args_os());
-    let (cli, extra) = read.unwrap_or_else(|error| exit_with(&error));
-    main_with(&cli, extra)
-}
-
-pub fn main(cli: Cli) -> ExitCode {
-    main_with(&cli, ExtraArgs::default())
-}
-
-fn main_with(cli: &Cli, extra: ExtraArgs) -> ExitCode {
+pub fn main() -> ExitCode {
+    let cli = &Cli::read(std::env::args_os()).unwrap_or_else(|error| exit_with(&error));
     match cli.temporary() {
         Ok(None) => {}
         Ok(Some(args)) => return finish(PROGRAM, temporary::main(&args)),
@@ -99,6 +88,12 @@ fn main_with(cli: &Cli, extra: ExtraArgs) -> ExitCode {
     // `init` creates the configuration file, so it runs without loading one here.
     if let Some(Command::Init(args)) = &cli.command {
         return finish(PROGRAM, init::main(args, &cli.settings));
+    }
+    if let Some(Command::Mirror { flags }) = &cli.command {
+        return match cli.listen() {
+            Ok(_) => crate::mirror::main_as_relay_command(&cli.settings, flags),
+            Err(message) => finish(PROGRAM, Err(anyhow::Error::msg(message))),
+        };
     }
     let Settings { db, config, set } = &cli.settings;
     let is_db = |pair: &String| pair.split('=').next().is_some_and(|key| key.trim() == "db");
@@ -116,7 +111,7 @@ fn main_with(cli: &Cli, extra: ExtraArgs) -> ExitCode {
     let load = || identity::as_root(|| config::load(config.as_deref(), set, &flags()?));
     let ran = resolved.map(|resolved| {
         let db = resolved.config.db.clone();
-        run(cli.command.as_ref(), extra, resolved, &load)
+        run(cli.command.as_ref(), resolved, &load)
             .map_err(|error| permissions::explain(error, Some(&db)))
     });
     finish(PROGRAM, ran)
@@ -145,12 +140,7 @@ pub(crate) fn finish(program: &str, result: anyhow::Result<anyhow::Result<Exit>>
     code
 }
 
-fn run(
-    command: Option<&Command>,
-    extra: ExtraArgs,
-    resolved: Resolved,
-    load: Loader<'_>,
-) -> anyhow::Result<Exit> {
+fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyhow::Result<Exit> {
     // `check` and `serve` use the "problem found" exit code if a corrupt page crashes them.
     let reports_corruption = matches!(command, None | Some(Command::Serve(_) | Command::Check));
     crash::explain(if reports_corruption { FINDINGS_EXIT_CODE } else { FAILED });
@@ -177,7 +167,7 @@ fn run(
         None | Some(Command::Serve(_)) => serve(resolved, load),
         Some(Command::Reload) => reload::run(&resolved, RunningRelay::reload),
         Some(Command::Upgrade) => reload::run(&resolved, RunningRelay::upgrade),
-        Some(Command::Import(args)) => import::run(args, config, &resolved.extra),
+        Some(Command::Import(args)) => import::run(args, config),
         Some(Command::Export(args)) => export::run(args, config),
         Some(Command::Scan(args)) => export::scan(args, config),
         Some(Command::Delete(args)) => {
@@ -191,10 +181,10 @@ fn run(
         Some(Command::Check) => check::run(config),
         Some(Command::Compact(args)) => compact::run(args, config),
         Some(Command::Backup(args)) => backup::backup(args, config),
-        Some(Command::Restore(args)) => restore::run(args, extra, config),
+        Some(Command::Restore(args)) => restore::run(args, config),
         Some(Command::Repair(args)) => repair::run(args, config),
         Some(Command::Admin(args)) => admin::run(args, config),
-        Some(Command::Init(_)) => unreachable!("init runs without a configuration"),
+        Some(Command::Init(_) | Command::Mirror { .. }) => unreachable!("`main` runs these"),
         Some(Command::Invite(args)) => invite::run(args, config),
         Some(Command::Members) => members::run(config),
         Some(Command::Config { example }) => {

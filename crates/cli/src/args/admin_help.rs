@@ -3,14 +3,16 @@
 use zeolite_policy::methods;
 
 /// Admin methods defined outside `zeolite_policy`, as (name, parameters, description).
-const RELAY_METHODS: [(&str, &str, &str); 9] = [
+const RELAY_METHODS: [(&str, &str, &str); 11] = [
     ("listreportedpubkeys", "", "lists reported people who are not banned"),
+    ("dismissreports", "KEY", "dismisses the current reports about a person"),
     ("listrecentevents", "[ID|RANGE]", "lists the newest events with their client IPs"),
     (
         "deleteeventsfrom",
         "RANGE [SINCE] [UNTIL]",
         "removes the events recently stored from an IP range",
     ),
+    ("freenonmemberquota", "", "removes events of the non-members who store the most"),
     ("listupstreams", "", "lists the mirrors' upstream relays and their states"),
     ("createclaim", "[CODE] [LIFETIME] [USES]", "creates an invitation; CODE is random by default"),
     ("listclaims", "", "lists the invite codes that are still valid"),

@@ -35,9 +35,9 @@ Exit codes:
   1  failure; the reason is on standard error
   2  usage or configuration error; nothing was done
   3  finished, but found a problem: `check` found corruption, `export` or `scan` skipped corrupt
-     events, `import --strict` rejected lines, `backup` or `compact` skipped a file, `repair` lost
-     data, `restore` has a warning, imported events do not fit, or `status` found no healthy
-     relay. Also: a corrupt store kept the relay from starting
+     events, `import` rejected lines, `backup` or `compact` made an incomplete or corrupt copy,
+     `repair` lost data, `restore` has a warning, imported events do not fit, or `status` found no
+     healthy relay. Also: a corrupt store kept the relay from starting
   130  interrupted; everything that was acknowledged is stored";
 
 pub(super) const TEMPORARY_HELP: &str = "\
@@ -118,9 +118,9 @@ new store instead, use `zeolite-relay repair`, which also keeps members, bans an
 
 pub(super) const BACKUP_HELP: &str = "\
 --keep is for scheduled backups. It writes OUT/backup-DATE, and removes an older copy only if it
-made it from this same store, and N others are at least as new by both their date and their log.
-Rename a copy to keep it for good. `status` reports a scheduled backup that has failed, is overdue
-or is short of space.
+made it from this store's own history, and N others are at least as new by both their date and
+their log. Rename a copy to keep it for good. `status` reports a scheduled backup that has failed,
+is overdue or is short of space.
 
 If the new copy does not fit, the oldest are removed first, but never the last good one. On the
 store's own disk, it also keeps fewer than N copies, and says so, if that lets the store grow to
@@ -136,11 +136,10 @@ deleted, or that are banned. Events that you removed with `delete` come back.
 
 If the backup is of this store, today's members and bans apply. If it is of another store, the
 members and bans of both apply, and the relay gets the backup's key. The stricter access
-restrictions always apply. A backup with other relay.urls is not merged into a store that is in
-use, unless you add --merge-other-relay.
+restrictions always apply. A backup that may be of another relay needs --merge-other-relay.
 
 Given a directory of backups, it takes the copy that is the newest by both its date and its log.
-If there is no such copy, or there are copies of several stores, it lists them and changes nothing.
+If there is no such copy, or there are copies of several relays, it lists them and changes nothing.
 
 The old store is kept in a subdirectory, so the disk needs space for both. If the command is
 killed, you have either the old store or the new one; run it again to finish.
@@ -180,9 +179,9 @@ first rule that matches an event applies:
   age_s_max = \"1y\"
 
 When the store exceeds store.events_bytes_max, events are evicted until it fits: non-members'
-events and floods first, then the oldest. Non-members' events go first only while they take up
-more than a tenth of the limit. Deletion and vanish requests are kept unless they are part of a
-flood. Profiles and lists are evicted only if a rule names their kind.
+events first, then the oldest. Non-members' events go first only while they take up more than a
+tenth of the limit. Deletion and vanish requests are always kept. Profiles and lists are evicted
+only if a rule names their kind.
 
 A running relay applies these rules every store.retention_s seconds, so this command is for when
 the relay is stopped. --dry-run also works while it is running.

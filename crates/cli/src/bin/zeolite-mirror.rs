@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use zeolite_relay::system::crash::Allocator;
+use zeolite_relay::cli::crash::Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator::SYSTEM;

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use zeolite_cli::commands;
-use zeolite_relay::system::crash::Allocator;
+use zeolite_relay::cli::crash::Allocator;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator::SYSTEM;
 
 fn main() -> ExitCode {
-    commands::main_from_command_line()
+    commands::main()
 }

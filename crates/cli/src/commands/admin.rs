@@ -15,7 +15,7 @@ use hyper::header::HeaderValue;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use zeolite_mirror::{Connector, RelayAddress};
-use zeolite_policy::{FollowUp, Moderation, encode_requests, manage};
+use zeolite_policy::{FollowUp, Moderation, encode_requests, entry_field, manage};
 use zeolite_proto::Kind;
 use zeolite_settings::read;
 
@@ -23,11 +23,11 @@ use self::list_input::Entry;
 use super::invite::describe_invitation;
 use super::{Exit, running_relay, terminal};
 use crate::args::AdminArgs;
+use zeolite_relay::cli::clock;
+use zeolite_relay::cli::control::RunningRelay;
+use zeolite_relay::cli::data_dir::SecretKey;
+use zeolite_relay::cli::system::random_bytes;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::secret_key::SecretKey;
-use zeolite_relay::service::control::RunningRelay;
-use zeolite_relay::system::clock;
-use zeolite_relay::system::random_bytes;
 
 const KEY_ENV_VAR: &str = "ZEOLITE_ADMIN_KEY";
 
@@ -46,7 +46,7 @@ pub(crate) fn run(args: &AdminArgs, config: &Config) -> anyhow::Result<Exit> {
     let relay = AdminTarget::find(args, config)?;
     let method = &args.method;
     let entries = match args.params.split_first() {
-        Some((first, rest)) if first == "-" && list_input::field_of(method).is_some() => {
+        Some((first, rest)) if first == "-" && entry_field(method).is_some() => {
             let entries = list::read_stdin(method, rest);
             let entries = entries.context("cannot use the list, so nothing was changed")?;
             if !args.dry_run {
@@ -94,6 +94,9 @@ fn send(relay: &AdminTarget, args: &AdminArgs, params: &[Value]) -> anyhow::Resu
         }
         terminal::print(format_args!("{} events would be removed", effects["events"]))?;
         print_breakdown(&effects)?;
+        if let Some(codes) = effects["invitations"].as_u64() {
+            terminal::print(format_args!("{codes} invite codes would be closed"))?;
+        }
         if matches!(follow_up(&request), Some(FollowUp::Disconnect(_))) {
             terminal::print(format_args!(
                 "{} connections would be closed",
@@ -244,12 +247,11 @@ impl AdminTarget {
             Self::Local(relay) => {
                 let (method, params) = (&request["method"], &request["params"]);
                 let request = json!({ "explain": true, "method": method, "params": params });
-                Ok(match relay.administer(request.to_string()) {
-                    // Releases without `explain` respond with the bare result.
-                    Ok(response) => Ok(Success::from_response(&response)
-                        .unwrap_or(Success { result: response, message: None })),
-                    Err(error) => Err(format!("{error:#}")),
-                })
+                let response = relay.administer(request.to_string());
+                let success = response.and_then(|response| {
+                    Success::from_response(&response).context("the relay returned no result")
+                });
+                Ok(success.map_err(|error| format!("{error:#}")))
             }
             Self::Remote { url, key, connector } => {
                 let body = request.to_string();

@@ -5,18 +5,20 @@ pub(super) mod catalog;
 pub(super) mod label;
 mod rotation;
 mod space;
+mod watchdog;
 
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
+use zeolite_relay::cli::data_dir::{FilesCopy, advise, remember_access_in_copy};
+use zeolite_relay::cli::identity::{as_owner, at_named_path};
+use zeolite_relay::cli::restore::check_members;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::{FilesCopy, advise, remember_access_in_copy};
-use zeolite_relay::system::identity::{as_owner, at_named_path};
-use zeolite_store::{CopyError, CopySource, DATA_FILE};
+use zeolite_store::{CopyError, CopySource, DATA_FILE, check_store};
 
 use self::label::Label;
 use super::output_dir::Destination;
-use super::{Exit, disk, terminal};
+use super::{Exit, check, disk, terminal};
 use crate::args::BackupArgs;
 
 pub(super) const READ_ERROR: &str = "cannot read the store";
@@ -39,8 +41,18 @@ fn open_source(config: &Config) -> anyhow::Result<CopySource> {
 }
 
 fn copy_snapshot(source: CopySource, db: &Path, dir: &Path) -> anyhow::Result<u64> {
-    space::check_headroom(db, dir)?;
-    source.backup(dir).map_err(without_source)
+    let disk = space::Disk::measure(db, dir)?;
+    disk.check_headroom()?;
+    let dir = dir.to_owned();
+    watchdog::guard(db, &disk, move || source.backup(&dir).map_err(without_source))
+}
+
+/// Runs the same checks as `check`.
+fn verify(dir: &Path) -> anyhow::Result<()> {
+    match check::first_problem(|watch| check_store(dir, watch))? {
+        Some(problem) => bail!("it is corrupt: {problem}"),
+        None => Ok(()),
+    }
 }
 
 /// Drops the error's source chain, because its message already includes the source.
@@ -64,6 +76,8 @@ struct Copied {
     bytes: u64,
     /// An error for each non-essential file that is missing from the copy.
     failures: Vec<anyhow::Error>,
+    /// Why `restore` would refuse the copy.
+    defect: Option<anyhow::Error>,
 }
 
 fn write_copy(
@@ -78,6 +92,7 @@ fn write_copy(
     let destination = Destination::create(command, out).map_err(explain)?;
     let copied = at_named_path(out, || copy_events(destination.staging_dir()));
     let bytes = copied.with_context(|| format!("{command} failed")).map_err(explain)?;
+    let verified = at_named_path(out, || verify(destination.staging_dir()));
     let finished = destination.finish(|dir| {
         let failures = files.finish(dir)?;
         remember_access_in_copy(config, dir)?;
@@ -87,7 +102,13 @@ fn write_copy(
         Ok(failures)
     });
     let failures = finished.map_err(explain)?;
-    Ok(Copied { bytes, failures: failures.into_iter().map(explain).collect() })
+    let db = config.db.display();
+    let defect = match (verified, at_named_path(out, || check_members(out))) {
+        (Err(error), _) => Some(anyhow::anyhow!("{:#}; run `check` on {db}", explain(error))),
+        (_, Err(error)) => Some(anyhow::anyhow!("{error}; repair that in {db}")),
+        _ => None,
+    };
+    Ok(Copied { bytes, failures: failures.into_iter().map(explain).collect(), defect })
 }
 
 impl Copied {
@@ -96,6 +117,11 @@ impl Copied {
         for failure in &self.failures {
             terminal::print_error(format_args!("{failure:#}; the copy has everything else"));
         }
-        if self.failures.is_empty() { Exit::Done } else { Exit::Findings }
+        if let Some(defect) = &self.defect {
+            terminal::print_error(format_args!(
+                "the copy is kept, but fails its check: {defect:#}"
+            ));
+        }
+        if self.failures.is_empty() && self.defect.is_none() { Exit::Done } else { Exit::Findings }
     }
 }

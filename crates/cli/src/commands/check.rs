@@ -7,8 +7,8 @@ use zeolite_store::{CheckProgress, CheckStep, OpenError, StoreCheck, check_store
 
 use super::store::foreign_tables_warning;
 use super::{Exit, terminal};
+use zeolite_relay::cli::data_dir::{REPAIR_ADVICE, advise};
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::{REPAIR_ADVICE, advise};
 
 const PROGRESS_TEMPLATE: &str = "{msg} {wide_bar} {pos}/{len} (left: {eta})";
 

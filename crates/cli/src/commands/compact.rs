@@ -2,8 +2,9 @@
 
 use anyhow::Context;
 use zeolite_proto::Timestamp;
+use zeolite_relay::cli::data_dir::{FilesCopy, advise, remember_access_in_copy};
+use zeolite_relay::cli::restore::check_members;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::{FilesCopy, advise, remember_access_in_copy};
 use zeolite_store::{CopySource, FORMAT_VERSION, format_of};
 
 use super::backup::{READ_ERROR, copy, without_source};
@@ -28,11 +29,16 @@ pub(crate) fn run(args: &RebuildArgs, config: &Config) -> anyhow::Result<Exit> {
 }
 
 fn finish_removals(config: &Config) -> anyhow::Result<()> {
-    let (_, mut writer) = open_to_write(config, IN_USE_ADVICE)?;
-    // Nothing has expired at time 0, so this only finishes removals and collects tombstones.
+    let finish = || {
+        let (_, mut writer) = open_to_write(config, IN_USE_ADVICE)?;
+        // Nothing has expired at time 0, so this only finishes removals and collects tombstones.
+        writer.expire(Timestamp(0))?;
+        anyhow::Ok(writer.flush()?)
+    };
     // Tolerate a full disk: the copy is valid without this step, and is how users free up space.
-    match writer.expire(Timestamp(0)).and_then(|()| writer.flush()) {
-        Err(error) if !disk::is_full(&config.db) => Err(error.into()),
+    // Even opening the store writes to it if the private kinds have changed.
+    match finish() {
+        Err(error) if !disk::is_full(&config.db) => Err(error),
         _ => Ok(()),
     }
 }
@@ -54,5 +60,9 @@ fn compact_in_place(config: &Config) -> anyhow::Result<Exit> {
     terminal::say(format_args!("compacted from {} to {bytes} bytes", data_file_bytes(config)));
     // The events and their `Seq` numbers are the same, so the search index stays valid.
     in_place::commit(swap, "compact", &["lock.mdb"], config)?;
+    if let Err(error) = check_members(&config.db) {
+        terminal::print_error(format_args!("{error}; repair that in {}", config.db.display()));
+        return Ok(Exit::Findings);
+    }
     Ok(Exit::Done)
 }

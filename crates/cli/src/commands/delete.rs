@@ -10,8 +10,8 @@ use super::search::SearchMatcher;
 use super::store::{EventCursor, open_to_read, open_to_write};
 use super::{Exit, filters, terminal};
 use crate::args::DeleteArgs;
+use zeolite_relay::cli::control::RunningRelay;
 use zeolite_relay::config::Config;
-use zeolite_relay::service::control::RunningRelay;
 
 pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
     let filters = filters::parse(&args.filters)?;
@@ -71,7 +71,7 @@ pub(crate) fn run(args: &DeleteArgs, config: &Config) -> anyhow::Result<Exit> {
         };
         if let Some(relay) = &relay {
             notify_mirrors()?;
-            relay.delete_selected_by(&filters, &seqs, &archived)?;
+            relay.delete(&filters, &seqs, &archived)?;
             // Notify again, in case a mirror resynced these timestamps during the deletion.
             notify_mirrors()?;
         } else if let Some(writer) = &mut writer {

@@ -1,10 +1,10 @@
 //! Predicts what a relay would remove from a store, for the commands that add events to it.
 
+use bytesize::ByteSize;
 use indicatif::HumanCount;
+use zeolite_relay::cli::clock::now;
+use zeolite_relay::cli::retention::{Pass, Report, Slice, fitting_limit};
 use zeolite_relay::config::Config;
-use zeolite_relay::system::clock::now;
-use zeolite_relay::upkeep::retention::size_limit::{fitting_limit, format_size};
-use zeolite_relay::upkeep::retention::{Pass, Report, Slice, Start};
 use zeolite_store::Store;
 
 /// Says what a relay with this configuration would remove from `store`, and how to keep it. `None`
@@ -18,9 +18,9 @@ pub(super) fn over_limit(config: &Config, store: &Store) -> anyhow::Result<Optio
         lines.push(format!(
             "the store exceeds store.events_bytes_max ({}), so the relay will evict {} events \
              ({}). To keep them, set {} before you start it",
-            format_size(bytes_max),
+            ByteSize(bytes_max),
             HumanCount(report.size.events),
-            format_size(report.size.bytes),
+            ByteSize(report.size.bytes),
             fitting_limit(bytes_max + report.size.bytes),
         ));
     }
@@ -42,7 +42,7 @@ pub(super) fn preview(
     mut each: impl FnMut(&Slice),
 ) -> anyhow::Result<Report> {
     let retention = &config.rules().retention;
-    let pass = Pass { store, retention, from: Start::default(), now: now(), is_dry: true };
+    let pass = Pass { store, retention, now: now(), is_dry: true };
     pass.run_for(config, &mut |slice| {
         each(&slice);
         Ok(true)

@@ -13,8 +13,8 @@ use super::search::SearchMatcher;
 use super::store::{EventCursor, SLICE_BUDGET, open_to_read};
 use super::{Exit, filters, terminal};
 use crate::args::{ExportArgs, Order, ScanArgs};
+use zeolite_relay::cli::clock::now;
 use zeolite_relay::config::Config;
-use zeolite_relay::system::clock::now;
 
 pub(crate) fn run(args: &ExportArgs, config: &Config) -> anyhow::Result<Exit> {
     if args.salvage {

@@ -42,10 +42,12 @@ use self::size_check::SizeCheck;
 use self::tally::{InputProblem, Tally};
 use super::{Exit, disk, terminal};
 use crate::args::ImportArgs;
-use zeolite_relay::config::{Config, ExtraSettings};
-use zeolite_relay::service::control::{RelayStatus, RunningRelay};
-use zeolite_relay::system::identity::at_named_path;
-use zeolite_relay::system::{default_pool_size, lower_thread_priority, tune_allocator_for_pools};
+use zeolite_relay::cli::control::{RelayStatus, RunningRelay};
+use zeolite_relay::cli::identity::at_named_path;
+use zeolite_relay::cli::system::{
+    default_pool_size, lower_thread_priority, tune_allocator_for_pools,
+};
+use zeolite_relay::config::Config;
 
 /// Maximum chunks to read ahead, so that the workers stay busy during a slow commit.
 const QUEUE_CHUNKS_MAX: usize = 8;
@@ -60,12 +62,8 @@ const EXTRA_WORKERS: usize = 2;
 /// How long a user at a terminal has to cancel an import that a mirror would forward.
 const FORWARDING_DELAY: Duration = Duration::from_secs(5);
 
-pub(crate) fn run(
-    args: &ImportArgs,
-    config: &Config,
-    extra: &ExtraSettings,
-) -> anyhow::Result<Exit> {
-    run_until(args, config, extra, "run the command again with --private", terminal::stop_on_signal)
+pub(crate) fn run(args: &ImportArgs, config: &Config) -> anyhow::Result<Exit> {
+    run_until(args, config, "run the command again with --private", terminal::stop_on_signal)
 }
 
 /// Runs an import with the caller's own signal handling. `stop` creates the cancellation token, and
@@ -73,7 +71,6 @@ pub(crate) fn run(
 pub(super) fn run_until(
     args: &ImportArgs,
     config: &Config,
-    extra: &ExtraSettings,
     private_advice: &str,
     stop: impl FnOnce(&Runtime) -> anyhow::Result<CancellationToken>,
 ) -> anyhow::Result<Exit> {
@@ -101,7 +98,7 @@ pub(super) fn run_until(
     }
     let size_check = args.to.is_none().then(|| SizeCheck::begin(config, status.as_ref()));
     let config = size_check.as_ref().map_or(config, |check| &check.config);
-    let import = Import { args, config, extra, stop, bar: progress_bar(args) };
+    let import = Import { args, config, stop, bar: progress_bar(args) };
     let ended = runtime.block_on(async {
         match &args.to {
             Some(url) => remote::run(&import, url).await,
@@ -136,9 +133,8 @@ fn warn_of_forwarding(status: &RelayStatus) -> bool {
     let mirrors = Vec::from_iter(status.mirrors.iter().filter(|mirror| mirror.uploads_live_only));
     for mirror in &mirrors {
         terminal::warn(format_args!(
-            "the live-only mirror {} will forward the imported events that match its filter, \
-             including direct messages. To prevent that, remove its [[mirror]] table and reload \
-             before you import",
+            "the live-only mirror {} will forward the imported events that match its filter. To \
+             prevent that, remove its [[mirror]] table and reload before you import",
             mirror.name
         ));
     }
@@ -157,7 +153,6 @@ fn deliver_pending_signal(runtime: &Runtime) {
 struct Import<'a> {
     args: &'a ImportArgs,
     config: &'a Config,
-    extra: &'a ExtraSettings,
     stop: CancellationToken,
     bar: ProgressBar,
 }
@@ -282,6 +277,9 @@ fn report(
     let seconds = start.elapsed().as_secs_f64();
     let rate = tally.total() as f64 / seconds.max(f64::EPSILON);
     terminal::say(tally.summary(&names));
+    for remedy in tally.remedies(args.to.is_some()) {
+        terminal::say(format_args!("{:>12} {remedy}", "next:"));
+    }
     let destination = describe_destination(import);
     terminal::say(format_args!("{rate:>12.0} events/s in {seconds:.2} s, into {destination}"));
     let is_interrupted = import.stop.is_cancelled() && result.is_ok();
@@ -312,8 +310,9 @@ fn report(
     let all = names.len();
     let failed = inputs_with(InputProblem::ReadFailed);
     anyhow::ensure!(failed == 0, "{failed} of {all} inputs could not be read to the end");
-    if args.strict && tally.rejected_total() > 0 {
-        return Ok(Exit::Findings);
+    let exit = if tally.rejected_total() > 0 { Exit::Findings } else { Exit::Done };
+    if args.strict && exit == Exit::Findings {
+        return Ok(exit);
     }
     let failed = inputs_with(InputProblem::NoEvent);
     anyhow::ensure!(failed == 0, "{failed} of {all} inputs had no readable event");
@@ -321,5 +320,5 @@ fn report(
         !has_skipped_private || tally.total() > 0,
         "nothing was imported, since all events are in private files"
     );
-    Ok(Exit::Done)
+    Ok(exit)
 }

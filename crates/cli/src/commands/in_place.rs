@@ -6,11 +6,11 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use jiff::Timestamp;
+use zeolite_relay::cli::data_dir::advise;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::advise;
 use zeolite_store::{DATA_FILE, Swap, check_store, finish_swap};
 
-use super::{check, in_use, terminal};
+use super::{check, disk, in_use, terminal};
 
 pub(super) const IN_USE_ADVICE: &str = "stop the relay or mirror that uses the store first";
 
@@ -46,7 +46,8 @@ pub(super) fn commit(
         }
         name = format!("before-{command}-{date}-{number}");
     }
-    let old = swap.commit(&name, obsolete).map_err(advise).with_context(|| {
+    let explain = |error| disk::explain_full(advise(error), &config.db);
+    let old = swap.commit(&name, obsolete).map_err(explain).with_context(|| {
         format!("cannot swap in the new store; nothing is lost, so run `{command}` again")
     })?;
     old.iter().for_each(|old| report_old_store(old));

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use tempfile::NamedTempFile;
+use zeolite_relay::cli::identity::{act_as_owner, at_named_path};
 use zeolite_relay::config;
-use zeolite_relay::system::identity::{act_as_owner, at_named_path};
 
 use self::deployment::Deployment;
 pub(super) use self::deployment::SERVICE_FILE;

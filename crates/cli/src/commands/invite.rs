@@ -17,9 +17,8 @@ const RESET_COLOURS: &str = "\x1b[0m";
 
 pub(crate) fn run(args: &InviteArgs, config: &Config) -> anyhow::Result<Exit> {
     let relay = running_relay(config).context("start the relay before creating an invitation")?;
-    let access = relay.status()?.access;
     ensure!(
-        access.is_none_or(|access| access.open_invitations.is_some()),
+        relay.status()?.access.open_invitations.is_some(),
         "invitations are not enabled on this relay; set policy.authors_only and invites.enabled, \
          as `init private` does, and reload"
     );

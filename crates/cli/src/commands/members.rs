@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use anyhow::Context;
 use serde_json::{Value, json};
 use zeolite_proto::{Filter, PubKey, profile_name};
+use zeolite_relay::cli::clock;
 use zeolite_relay::config::Config;
-use zeolite_relay::system::clock;
 use zeolite_store::{Scan, SliceBudget};
 
 use super::store::open_to_read;
@@ -41,7 +41,7 @@ pub(crate) fn run(config: &Config) -> anyhow::Result<Exit> {
             "{name:<name_width$}  {npub:<npub_width$}  {joined:<joined_width$}  {reason}"
         ))?;
     }
-    let count = relay.status()?.access.map_or(0, |access| access.members);
+    let count = relay.status()?.access.members;
     if count > members.len() {
         terminal::say(format_args!(
             "and {} more; `admin listmembers KEY` looks one up",

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::{io, process, thread};
 
 use anyhow::{Context, ensure};
-use zeolite_relay::data_dir::is_unfinished_copy;
-use zeolite_relay::system::identity::at_named_path;
+use zeolite_relay::cli::data_dir::is_unfinished_copy;
+use zeolite_relay::cli::identity::at_named_path;
 use zeolite_store::DATA_FILE;
 
 use super::{Exit, terminal};

@@ -4,10 +4,9 @@
 use std::path::Path;
 
 use anyhow::bail;
+use zeolite_relay::cli::control::RunningRelay;
 use zeolite_relay::config::Resolved;
-use zeolite_relay::service::control::RunningRelay;
 
-use super::status::check_restrictions;
 use super::{Exit, running_relay, terminal};
 
 /// `change` performs the reload or upgrade, and returns the relay's report.
@@ -16,27 +15,12 @@ pub(super) fn run(
     change: fn(&RunningRelay) -> anyhow::Result<String>,
 ) -> anyhow::Result<Exit> {
     let relay = running_relay(&resolved.config)?;
-    let config_check = resolved.file().map_or(Ok(None), |file| relay.config_file_mismatch(file));
-    if let Ok(Some(mismatch)) = &config_check {
+    if let Some(file) = resolved.file()
+        && let Some(mismatch) = relay.config_file_mismatch(file)?
+    {
         bail!("{mismatch}. Nothing was changed");
     }
     terminal::print(change(&relay)?)?;
-    // Older releases can't report their configuration file, so check again after the upgrade.
-    if let (Some(file), Err(_)) = (resolved.file(), config_check) {
-        match relay.config_file_mismatch(file) {
-            Ok(None) => {}
-            Ok(Some(mismatch)) => bail!(mismatch),
-            Err(_) => {
-                if let Ok(status) = relay.status() {
-                    check_restrictions(&status, &resolved.config)?;
-                }
-                terminal::warn(format_args!(
-                    "this relay is too old to tell whether {} is its configuration file",
-                    file.display()
-                ));
-            }
-        }
-    }
     Ok(Exit::Done)
 }
 

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf, absolute};
 
 use anyhow::{Context, ensure};
 use zeolite_proto::Seq;
+use zeolite_relay::cli::clock::now;
+use zeolite_relay::cli::data_dir;
+use zeolite_relay::cli::data_dir::{FilesCopy, advise, store_options};
+use zeolite_relay::cli::identity::at_named_path;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::{self, FilesCopy, advise, store_options};
-use zeolite_relay::system::clock::now;
-use zeolite_relay::system::identity::at_named_path;
 use zeolite_store::{DATA_FILE, RepairCount, RepairError, RepairReport, RepairSource, WriterError};
 
 use super::output_dir::Destination;

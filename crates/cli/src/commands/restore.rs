@@ -12,18 +12,19 @@ mod summary;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use bytesize::ByteSize;
 use zeolite_proto::Seq;
+use zeolite_relay::cli::data_dir;
+use zeolite_relay::cli::data_dir::{FilesCopy, store_options};
+use zeolite_relay::cli::restore::{LABEL_FILE, Relation, StateFiles};
+use zeolite_relay::cli::retention::settle_arrivals;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::restore::{BackupAge, Relation, StateFiles};
-use zeolite_relay::data_dir::{self, FilesCopy, store_options};
-use zeolite_relay::upkeep::retention::settle_arrivals;
-use zeolite_relay::upkeep::retention::size_limit::format_size;
 use zeolite_store::{DATA_FILE, Durability, Options, RepairSource, Store, Swap, Writer};
 
 use self::source::Backup;
 use self::summary::{Base, Summary};
 use super::{Exit, disk, eviction_notice, in_place, in_use, repair, terminal};
-use crate::args::{ExtraArgs, RestoreArgs};
+use crate::args::RestoreArgs;
 
 /// The disk space that even the smallest store keeps in reserve.
 const RESERVE_BYTES_MIN: u64 = 2 << 20;
@@ -33,7 +34,7 @@ const UNCHANGED: &str = "the restore failed, and nothing was changed";
 const UNREADABLE_WARNING: &str = "the store was corrupt, and some events that arrived after the \
     backup may be lost. Events that their authors deleted since may be back";
 
-pub(crate) fn run(args: &RestoreArgs, extra: ExtraArgs, config: &Config) -> anyhow::Result<Exit> {
+pub(crate) fn run(args: &RestoreArgs, config: &Config) -> anyhow::Result<Exit> {
     // Report a running relay before the long verification.
     let current = has_data_file(&config.db).then(|| RepairSource::open(&config.db)).transpose();
     drop(current.map_err(|error| in_use(repair::explain_error(error), in_place::IN_USE_ADVICE))?);
@@ -42,7 +43,7 @@ pub(crate) fn run(args: &RestoreArgs, extra: ExtraArgs, config: &Config) -> anyh
     let backup = Backup::open(&args.backup, config)?;
     check_is_data_dir(&config.db, &backup.copy.path)?;
     let swap = in_place::begin(config)?;
-    let summary = build(&backup, &swap, extra, config)
+    let summary = build(&backup, &swap, args, config)
         .and_then(|summary| in_place::verify(&swap).map(|()| summary))
         .map_err(|error| {
             let bytes = backup.data_file.metadata().map_or(0, |file| file.len());
@@ -58,7 +59,8 @@ pub(crate) fn run(args: &RestoreArgs, extra: ExtraArgs, config: &Config) -> anyh
     if args.dry_run {
         terminal::say(format_args!("This was a dry run, so {db} has not changed."));
     } else {
-        in_place::commit(swap, "restore", &FilesCopy::entries_of_store(), config)?;
+        let obsolete = [&FilesCopy::entries_of_store()[..], &[LABEL_FILE]].concat();
+        in_place::commit(swap, "restore", &obsolete, config)?;
         terminal::say(format_args!("Restored {from} into {db}."));
     }
     Ok(if summary.warnings.is_empty() { Exit::Done } else { Exit::Findings })
@@ -94,20 +96,20 @@ fn check_is_data_dir(db: &Path, backup: &Path) -> anyhow::Result<()> {
 fn build(
     backup: &Backup,
     swap: &Swap,
-    extra: ExtraArgs,
+    args: &RestoreArgs,
     config: &Config,
 ) -> anyhow::Result<Summary> {
     let staging = &swap.staging_dir();
     let current = has_data_file(&config.db).then(|| swap.old_store());
     let current = current.transpose().map_err(repair::explain_error)?;
     let current = current.as_ref();
-    let age = BackupAge::new(backup.copy.made_at, backup.store.last_seq().unwrap_or(Seq::ZERO).0);
-    let files = StateFiles::stage(&backup.copy.path, age, &config.db, staging)?;
-    let files = files.with_backup_urls(backup.urls());
-    let relation = relation::of(backup, current, &files, &config.db);
-    let other_relay =
-        relation::check_same_relay(backup, current, &files, config, extra.merge_other_relay)?;
-    let policy = files.merge(relation)?;
+    let copy = &backup.copy;
+    let files = StateFiles::stage(&copy.path, copy.age(), backup.urls(), &config.db, staging)?;
+    let relation = relation::decide(backup, current, &files, config, args.merge_other_relay)?;
+    let last_seq = current.and_then(RepairSource::last_seq).unwrap_or(Seq::ZERO);
+    let policy = files.merge(relation, last_seq)?;
+    // The other cluster nodes know what has become of the invitations.
+    let closed = if config.cluster.is_on() { Vec::new() } else { files.close_invitations()? };
 
     let base = current.filter(|current| relation == Relation::Same && current.id().is_some());
     check_space(backup, base, staging)?;
@@ -147,9 +149,9 @@ fn build(
     warnings.extend(eviction_notice::over_limit(config, &store)?);
     warnings.extend(low_space_warning(&store));
     let mut notes = vec![backup.describe_age()];
-    notes.extend(other_relay);
     notes.extend(summary::describe_members(&policy.moderation, files.moderation_in_backup()));
     notes.extend(relation::describe(relation, current, &files, config));
+    notes.extend(summary::describe_closed_invitations(&closed));
     Ok(Summary {
         backup_events: backup.store.events().unwrap_or_default(),
         base,
@@ -172,8 +174,8 @@ fn check_space(backup: &Backup, base: Option<&RepairSource>, staging: &Path) -> 
         free == 0 || free >= needed,
         "the disk is too full: the restored store needs at least {} next to the old one, and {} \
          are free; free up disk space and run the command again",
-        format_size(needed),
-        format_size(free)
+        ByteSize(needed),
+        ByteSize(free)
     );
     Ok(())
 }

@@ -9,10 +9,10 @@ use zeolite_store::{Removal, Store};
 use super::store::{self, open_to_read, open_to_write};
 use super::{Exit, terminal};
 use crate::args::RetentionArgs;
+use zeolite_relay::cli::clock::now;
+use zeolite_relay::cli::retention::{Pass, Report};
+use zeolite_relay::cli::watermark_file;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::retention_floor;
-use zeolite_relay::system::clock::now;
-use zeolite_relay::upkeep::retention::{Pass, Report, Start};
 
 pub(crate) fn run(args: &RetentionArgs, config: &Config) -> anyhow::Result<Exit> {
     let retention = &config.rules().retention;
@@ -50,7 +50,7 @@ pub(crate) fn run(args: &RetentionArgs, config: &Config) -> anyhow::Result<Exit>
 }
 
 fn build_pass<'a>(store: &'a Store, retention: &'a Retention, is_dry: bool) -> Pass<'a> {
-    Pass { store, retention, from: Start::default(), now: now(), is_dry }
+    Pass { store, retention, now: now(), is_dry }
 }
 
 fn remove(
@@ -65,14 +65,14 @@ fn remove(
     // Commit each batch of removals before scanning for the next.
     let report = build_pass(&store, retention, false).run_for(config, &mut |slice| {
         let events = slice.events();
-        writer.remove(Removal::Events(slice.seqs))?;
+        writer.remove(Removal::Events(slice.removal_stack()))?;
         writer.remove(Removal::Archived(slice.archived))?;
         Ok(done(events))
     })?;
     writer.flush()?;
-    if let (Some(bytes_max), Some(_)) = (retention.bytes_max, report.floor) {
-        let before = retention_floor::read(&config.db, Some(bytes_max));
-        retention_floor::write(&config.db, bytes_max, before.max(report.floor))?;
+    if let (Some(bytes_max), Some(_)) = (retention.bytes_max, report.watermark) {
+        let before = watermark_file::read(&config.db, Some(bytes_max));
+        watermark_file::write(&config.db, bytes_max, before.max(report.watermark))?;
     }
     Ok(report)
 }

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::ensure;
-use zeolite_relay::service::control::RunningRelay;
+use zeolite_relay::cli::control::RunningRelay;
 
 use super::terminal;
 use crate::args::Command;
@@ -35,7 +35,7 @@ pub(super) fn wait_for_relay(command: &Command, db: &Path) -> anyhow::Result<()>
     if !uses_control_socket {
         return Ok(());
     }
-    match wait(db, WAIT_MAX) {
+    match wait_for_start(db) {
         // Let `status` continue, so that it reports the unhealthy relay with its own exit code.
         Err(error) if matches!(command, Command::Status { .. }) => {
             terminal::warn(error);
@@ -43,6 +43,11 @@ pub(super) fn wait_for_relay(command: &Command, db: &Path) -> anyhow::Result<()>
         }
         waited => waited,
     }
+}
+
+/// Returns once no relay is starting on the store.
+pub(crate) fn wait_for_start(db: &Path) -> anyhow::Result<()> {
+    wait(db, WAIT_MAX)
 }
 
 fn wait(db: &Path, wait_max: Duration) -> anyhow::Result<()> {

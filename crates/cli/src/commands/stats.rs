@@ -8,8 +8,8 @@ use zeolite_store::{Stats, Store, event_bytes};
 
 use super::store::{SLICE_BUDGET, open_to_read};
 use super::{Exit, terminal};
+use zeolite_relay::cli::data_dir;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir;
 
 pub(crate) fn run(config: &Config) -> anyhow::Result<Exit> {
     let store = open_to_read(config)?;
@@ -52,8 +52,6 @@ fn render(stats: &Stats, exempt_bytes: Option<u64>) -> String {
         format!("head.bytes {}", stats.head_bytes),
         format!("index.runs {}", stats.index_runs),
         format!("index.removed_events {}", stats.removed_events),
-        // Legacy alias of `index.removed_events`, for scripts written against store format 3.
-        format!("graveyard.events {}", stats.removed_events),
         format!("archived.events {}", stats.archived_events),
         format!("stored.bytes {}", stats.stored_bytes),
         format!("file.bytes {}", stats.file_bytes),

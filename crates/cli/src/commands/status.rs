@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 use serde_json::json;
-use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::backup_status;
-use zeolite_relay::service::control::{
+use zeolite_relay::cli::backup_status;
+use zeolite_relay::cli::control::{
     AccessSummary, Audience, CollectorSummary, MirrorSummary, PolicyRefusal, Problem, RelayStatus,
     RunningRelay, Severity, UpstreamSummary,
 };
-use zeolite_relay::service::mirror_process::MirrorProcess;
-use zeolite_relay::upkeep::retention::size_limit::{SizeUsage, history_s};
+use zeolite_relay::cli::retention::{SizeUsage, history_s};
+use zeolite_relay::cli::service::MirrorProcess;
+use zeolite_relay::config::Config;
 
 use super::restore_lines::{restore_lines, time_left};
 use super::store::open_to_read;
@@ -34,9 +34,7 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
     let fault = match &relay {
         None => Some("no relay runs on this store".to_owned()),
         Some(Ok(status)) => status.fault.clone(),
-        Some(Err(error)) => {
-            Some(format!("unknown; the relay is busy, or older than this program: {error:#}"))
-        }
+        Some(Err(error)) => Some(format!("unknown; the relay is busy: {error:#}")),
     };
     let config_drift = status.and_then(|status| config_drift(status, config));
     let problems = match status {
@@ -48,7 +46,7 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
     let retention = config.rules().retention;
     let history_s = history_s(&store, &retention).unwrap_or_default();
     let size_limit = match (status, &mirror) {
-        (Some(status), _) if !is_limit_unreported(status) => status.size_limit,
+        (Some(status), _) => status.size_limit,
         (_, Some(MirrorProcess { size_limit: Some(usage), .. })) => Some(*usage),
         _ => SizeUsage::of(&store, &retention).unwrap_or_default(),
     };
@@ -79,9 +77,7 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         if relay.is_some() {
             lines.push(("health", fault.clone().unwrap_or_else(|| health_summary(problems))));
         }
-        lines.extend(
-            status.and_then(|status| status.access.as_ref()).into_iter().flat_map(access_lines),
-        );
+        lines.extend(status.into_iter().flat_map(|status| access_lines(&status.access)));
         lines.extend(config_drift.map(|text| ("config", text)));
         lines.push(("events", HumanCount(stats.events).to_string()));
         lines.push(("size", format!("{} in {db}", HumanBytes(stats.file_bytes))));
@@ -97,21 +93,11 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
             lines.extend(mirror.policy_refusals.iter().map(refusal_line));
             lines.extend(mirror.problems.iter().flat_map(problem_lines));
         }
-        // Older releases report only `warnings`, so show those if there are no `problems`.
-        let warnings =
-            status.iter().flat_map(|status| &status.warnings).filter(|_| problems.is_empty());
-        lines.extend(warnings.map(|warning| ("warning", warning.clone())));
         for (name, text) in lines {
             terminal::print(format_args!("{name:<8} {text}"))?;
         }
     }
     Ok(if fault.is_none() { Exit::Done } else { Exit::Findings })
-}
-
-/// Whether the configuration has to supply the size limit, which older releases don't report.
-fn is_limit_unreported(status: &RelayStatus) -> bool {
-    status.size_limit.is_none()
-        && !status.unapplied_settings.iter().any(|key| key == "store.events_bytes_max")
 }
 
 fn describe_limit(usage: Option<SizeUsage>) -> String {
@@ -152,7 +138,7 @@ fn config_drift(status: &RelayStatus, config: &Config) -> Option<String> {
 /// Fails if the running relay is less restrictive than `config`, which can happen if it was started
 /// with a different configuration file or with none.
 pub(super) fn check_restrictions(status: &RelayStatus, config: &Config) -> anyhow::Result<()> {
-    let Some(access) = &status.access else { return Ok(()) };
+    let access = &status.access;
     for (key, is_set, audience, verb) in [
         ("auth.members_only", config.auth.members_only, access.read, "read"),
         ("policy.authors_only", config.policy.authors_only, access.write, "write"),
@@ -168,14 +154,16 @@ pub(super) fn check_restrictions(status: &RelayStatus, config: &Config) -> anyho
 
 type Line = (&'static str, String);
 
-fn relay_lines(status: &RelayStatus) -> [Line; 3] {
+fn relay_lines(status: &RelayStatus) -> Vec<Line> {
     let RelayStatus { version, process, url, clients, clients_max, .. } = status;
     let uptime = HumanDuration(Duration::from_secs(status.uptime_s));
-    [
+    let mut lines = vec![
         ("relay", format!("running for {uptime}, version {version}, process {process}")),
         ("address", url.clone()),
-        ("clients", format!("{clients} of at most {clients_max}")),
-    ]
+    ];
+    lines.extend(status.metrics_url.clone().map(|url| ("metrics", url)));
+    lines.push(("clients", format!("{clients} of at most {clients_max}")));
+    lines
 }
 
 fn mirror_process_lines(mirror: &MirrorProcess) -> [Line; 2] {

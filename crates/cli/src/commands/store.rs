@@ -8,11 +8,11 @@ use zeolite_store::{
     ArchiveWalk, DATA_FILE, OpenError, Scan, ScanState, SliceBudget, Store, Writer,
 };
 
+use zeolite_relay::cli::clock::now;
+use zeolite_relay::cli::data_dir;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir;
-use zeolite_relay::system::clock::now;
 
-pub(crate) use zeolite_relay::data_dir::open_to_read;
+pub(crate) use zeolite_relay::cli::data_dir::open_to_read;
 
 /// Work limit per read snapshot. A long-lived snapshot stops LMDB from reusing freed pages.
 pub(crate) const SLICE_BUDGET: SliceBudget =

@@ -17,9 +17,9 @@ mod watchdog;
 use std::io::{self, Write};
 
 use anyhow::Context;
+use zeolite_relay::cli::crash;
+use zeolite_relay::cli::service;
 use zeolite_relay::config::Resolved;
-use zeolite_relay::service;
-use zeolite_relay::system::crash;
 
 use self::directory::Directory;
 use self::watchdog::Watchdog;
@@ -44,7 +44,7 @@ fn run(args: &TemporaryArgs<'_>, mut resolved: Resolved) -> anyhow::Result<Exit>
     directory.remove_abandoned_siblings();
 
     resolved.config.db = directory.store();
-    seed::fill(&args.seeds, &resolved.config, &resolved.extra, watchdog.stop())?;
+    seed::fill(&args.seeds, &resolved.config, watchdog.stop())?;
     if watchdog.stop().is_cancelled() {
         return Ok(Exit::Interrupted);
     }

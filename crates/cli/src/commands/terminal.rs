@@ -12,8 +12,7 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing::Level;
-use zeolite_relay::system::escape::escape_controls;
-use zeolite_relay::system::log::with_priority;
+use zeolite_relay::cli::system::{escape_controls, with_priority};
 use zeolite_settings::secrets::hide_secrets;
 
 /// Delay before a progress bar appears, so that quick commands never show one.

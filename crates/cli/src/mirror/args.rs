@@ -2,6 +2,7 @@
 
 mod layout;
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -10,7 +11,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, CommandFactory, Parser};
 use zeolite_mirror::{Budget, RelayAddress, Settings};
 use zeolite_proto::PubKey;
-use zeolite_settings::{Setting, Table, Value, from_reader, list, pubkey, read};
+use zeolite_settings::{Setting, Table, Value, from_reader, list, pubkey, read, switch};
 
 use crate::args::wrapping::wrap_help;
 
@@ -28,11 +29,11 @@ pub struct MirrorCli {
     /// The first relay of `--from`. [`Settings::upstreams`] has all.
     #[arg(long, value_name = "URL", value_parser = RelayAddress::read, help = FROM_HELP)]
     pub from: RelayAddress,
-    /// Data directory of the local store, created if missing; can also be set in the configuration
-    /// file
+    /// Data directory of the local store, created if missing; a relay may be running on it. Can
+    /// also be set in the configuration file
     #[arg(long, value_name = "DIR")]
     pub db: Option<String>,
-    /// Copy into this relay instead of a local store. With a key, this includes members-only events
+    /// Copy into this relay instead of a local store
     #[arg(long, value_name = "URL", value_parser = RelayAddress::read)]
     pub into: Option<RelayAddress>,
     /// Exit once both sides are in sync, instead of staying connected to stream new events
@@ -87,8 +88,10 @@ const PEOPLE_WITHOUT_UPSTREAM: &str = "--people needs --from URL to fetch their 
     such as an indexer or one of their own relays; no relay is built in";
 
 const PEOPLE_WITHOUT_STORE: &str = "--people needs a store to keep their lists in, so use --db \
-    DIR instead of --into. To collect into a running zeolite-relay, set `people` in one of its \
-    [[mirror]] tables";
+    DIR instead of --into; a zeolite-relay may be running on that store";
+
+/// The settings that configure this process rather than the store.
+const PROCESS_SETTINGS: [&str; 4] = ["db", "log", "log_file", "log_format"];
 
 /// Converts a setting name to its flag name, dropping the unit: `audit_s` becomes `audit`.
 fn flag(setting: &str) -> String {
@@ -106,7 +109,7 @@ fn flag_settings(table: &mut impl Table) -> Vec<Setting<'_>> {
 }
 
 fn setting_arg(Setting { name, help, accepts, default, .. }: Setting<'_>) -> Arg {
-    let is_switch = matches!(default, Some(Value::Boolean(_)));
+    let is_switch = accepts == switch().accepts;
     let help = help.trim_end_matches('.');
     // `-h` shows only the first sentence.
     let mut summary = help.split_once(". ").map_or(help, |(first, _)| first).to_owned();
@@ -182,6 +185,12 @@ pub(super) enum Verbosity {
 pub(super) struct CommandLine {
     /// The `--from` mirror: validated, but not yet given a default name by [`Settings::complete`].
     pub(super) mirror: Option<Settings>,
+    /// The values from which a running relay rebuilds `mirror`, by setting name.
+    pub(super) mirror_values: BTreeMap<String, Value>,
+    /// The flags that apply only if this process opens the store, without their values.
+    pub(super) store_flags: Vec<String>,
+    /// Whether this is `zeolite-relay mirror`, which leaves the `[[mirror]]` tables to the relay.
+    pub(super) is_relay_command: bool,
     pub(super) db: Option<String>,
     pub(super) into: Option<RelayAddress>,
     pub(super) once: bool,
@@ -211,7 +220,7 @@ impl CommandLine {
     }
 
     fn from_matches(matches: &ArgMatches) -> Result<Self, String> {
-        let settings = read_settings(matches)?;
+        let (settings, mirror_values) = read_settings(matches)?;
         let into = matches.get_one::<RelayAddress>("into").cloned();
         let has_upstream = matches.contains_id("from");
         if !has_upstream {
@@ -243,6 +252,9 @@ impl CommandLine {
             verbosity,
             listen: matches.get_one("listen").copied(),
             mirror: has_upstream.then_some(settings),
+            mirror_values,
+            store_flags: store_flags(matches),
+            is_relay_command: false,
         })
     }
 }
@@ -251,7 +263,16 @@ fn flag_values<'m>(matches: &'m ArgMatches, name: &str) -> impl Iterator<Item = 
     matches.get_many::<String>(name).into_iter().flatten().map(String::as_str)
 }
 
-fn read_settings(matches: &ArgMatches) -> Result<Settings, String> {
+fn store_flags(matches: &ArgMatches) -> Vec<String> {
+    let keys = flag_values(matches, "set").filter_map(|pair| Some(pair.split_once('=')?.0.trim()));
+    let keys = keys.filter(|key| !PROCESS_SETTINGS.contains(key));
+    let budget = BUDGET_FLAGS.iter().filter(|(name, _)| matches.contains_id(name));
+    let budget = budget.map(|(_, flag)| format!("--{flag}"));
+    keys.map(|key| format!("--set {key}")).chain(budget).collect()
+}
+
+/// Returns the `--from` mirror, and the values that define it.
+fn read_settings(matches: &ArgMatches) -> Result<(Settings, BTreeMap<String, Value>), String> {
     let mut mirror = Settings {
         once: matches.get_flag("once"),
         dry_run: matches.get_flag("dry_run"),
@@ -259,9 +280,13 @@ fn read_settings(matches: &ArgMatches) -> Result<Settings, String> {
     };
     let lists = matches.get_many::<Vec<RelayAddress>>("from").into_iter().flatten();
     let urls: Vec<RelayAddress> = lists.flatten().cloned().collect();
-    match &urls[..] {
-        [url] => mirror.url = url.clone(),
-        _ => mirror.urls = urls,
+    let mut values = BTreeMap::new();
+    if let [url] = &urls[..] {
+        values.insert("url".to_owned(), url.url().into());
+        mirror.url = url.clone();
+    } else {
+        values.insert("urls".to_owned(), Vec::from_iter(urls.iter().map(RelayAddress::url)).into());
+        mirror.urls = urls;
     }
     let filters: Vec<&str> = flag_values(matches, "filter").collect();
     check_people(matches)?;
@@ -280,9 +305,14 @@ fn read_settings(matches: &ArgMatches) -> Result<Settings, String> {
         };
         if let Some(value) = value {
             set(&value).map_err(|why| format!("--{} {why}", flag(name)))?;
+            values.insert(name.to_owned(), value);
         }
     }
-    Ok(mirror)
+    // An age such as `30d` would mean a later time whenever the values are read again.
+    for (name, time) in [("since", mirror.since), ("until", mirror.until)] {
+        values.extend(time.map(|time| (name.to_owned(), time.to_string().into())));
+    }
+    Ok((mirror, values))
 }
 
 /// All values of a flag that takes a list and may be repeated, as one list.

@@ -10,11 +10,10 @@ use anyhow::Context;
 use tempfile::TempDir;
 use zeolite_mirror::{Collection, Inboxes, PUBLIC_IDS_FILE, Settings};
 use zeolite_proto::{Event, EventId, Filter, PubKey, Verified};
-use zeolite_relay::config::{Config, ExtraSettings};
-use zeolite_relay::data_dir;
+use zeolite_relay::cli::{clock, data_dir};
+use zeolite_relay::config::Config;
 use zeolite_relay::mirrors::MirroredStore;
 use zeolite_relay::server::{Core, Role};
-use zeolite_relay::system::clock;
 use zeolite_store::{Scan, SliceBudget, Store, VersionKeeper, Writer};
 
 use crate::commands::terminal;
@@ -45,7 +44,6 @@ impl TemporaryCopy {
     pub(super) fn new(
         original: Option<&Store>,
         config: &Config,
-        extra: &ExtraSettings,
         mirrors: &[Settings],
     ) -> anyhow::Result<Self> {
         let private = Permissions::from_mode(0o700);
@@ -71,7 +69,7 @@ impl TemporaryCopy {
                 copied => _ = copied.with_context(|| format!("copy {PUBLIC_IDS_FILE}"))?,
             }
         }
-        Ok(Self { core: Core::start_with(&config, extra, Role::Mirror)?, _dir: dir })
+        Ok(Self { core: Core::start(&config, Role::Mirror)?, _dir: dir })
     }
 
     pub(super) fn store_for(&self, mirror: &Settings) -> MirroredStore {

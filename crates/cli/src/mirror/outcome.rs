@@ -1,7 +1,7 @@
 //! The final result of each mirror, and the combined result of the run.
 
 use zeolite_mirror::{
-    Collection, End, Finding, Progress, Settings, Summary, UpstreamReport, UpstreamState,
+    Cause, Collection, End, Finding, Progress, Settings, Summary, UpstreamReport, UpstreamState,
 };
 use zeolite_relay::mirrors::MirrorStatus;
 
@@ -18,8 +18,31 @@ impl MirrorOutcome {
         Self { settings: status.settings, summary, progress }
     }
 
+    /// Adds the transfers of the same mirror before it was restarted.
+    fn add_earlier(&mut self, earlier: &Self) {
+        self.progress.counts.clone_from(&self.summary.counts);
+        let counts = earlier.summary.counts.clone();
+        self.progress.add_earlier(&Progress { counts, ..earlier.progress.clone() });
+        self.summary.counts.clone_from(&self.progress.counts);
+    }
+
     pub(super) fn findings(&self) -> &[Finding] {
         &self.progress.findings
+    }
+
+    pub(super) fn note_held_back(&mut self, events: u64) {
+        self.progress.findings.extend(Finding::private_held_back(events));
+    }
+
+    /// The number of private events that were not uploaded for lack of `--private`.
+    pub(super) fn private_held_back(&self) -> u64 {
+        let notes = self.findings().iter().filter(|it| it.cause == Cause::PrivateHeldBack);
+        notes.map(|note| note.count).sum()
+    }
+
+    /// Likewise, plus the events that a restore has held back.
+    pub(super) fn held_back(&self) -> u64 {
+        self.private_held_back() + self.collection().map_or(0, |collection| collection.held_back)
     }
 
     pub(super) fn collection(&self) -> Option<&Collection> {
@@ -62,6 +85,20 @@ pub(super) struct RunOutcome {
 }
 
 impl RunOutcome {
+    /// Adds the transfers of a run that was cut short, and that this one has continued.
+    pub(super) fn add_earlier(&mut self, earlier: &Self) {
+        for mirror in &mut self.mirrors {
+            let name = &mirror.settings.name;
+            if let Some(before) = earlier.mirrors.iter().find(|it| it.settings.name == *name) {
+                mirror.add_earlier(before);
+            }
+        }
+    }
+
+    pub(super) fn has_stopped_mirror(&self) -> bool {
+        self.mirrors.iter().any(|mirror| mirror.summary.end == End::Stopped)
+    }
+
     pub(super) fn is_success(&self) -> bool {
         self.failures().is_empty()
     }

@@ -2,15 +2,13 @@
 //! retention, and works while a relay is running.
 
 use tokio::sync::mpsc;
-use zeolite_mirror::{
-    Horizon, LocalSet, LocalStore, ReconcileError, Records, RelayAddress, stored_set,
-};
+use zeolite_mirror::{Horizon, LocalSet, LocalStore, ReconcileError, Records, RelayAddress};
 use zeolite_proto::{Event, EventId, Filter, Outcome};
 use zeolite_reconcile::SortedSet;
+use zeolite_relay::cli::data_dir::open_to_read;
+use zeolite_relay::cli::service::UploadView;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::open_to_read;
 use zeolite_relay::mirrors::MirroredStore;
-use zeolite_relay::system::clock;
 use zeolite_store::{OpenError, Store};
 
 /// Opens the store read-only. Returns `None` if it doesn't exist yet.
@@ -25,9 +23,10 @@ pub(super) fn open(config: &Config) -> anyhow::Result<Option<Store>> {
 }
 
 pub(super) enum DryRunStore {
-    ReadOnly(Option<Store>),
+    /// `None` if there is no store yet.
+    ReadOnly(Option<(Store, UploadView)>),
     /// The temporary copy that the dry run of a restore collects into.
-    Copy(MirroredStore),
+    Copy(Box<MirroredStore>),
 }
 
 impl LocalStore for DryRunStore {
@@ -54,7 +53,7 @@ impl LocalStore for DryRunStore {
 
     fn set(&self, filter: &Filter) -> Result<LocalSet, ReconcileError> {
         match self {
-            Self::ReadOnly(Some(store)) => stored_set(store, filter, clock::now),
+            Self::ReadOnly(Some((store, view))) => view.set(store, filter),
             Self::ReadOnly(None) => Ok(Box::new(|step| step.over(&SortedSet::new(Vec::new())))),
             Self::Copy(copy) => copy.set(filter),
         }
@@ -74,6 +73,6 @@ impl LocalStore for DryRunStore {
 
     fn for_upstream(&self, url: &RelayAddress, is_trusted: bool) -> Option<Self> {
         let Self::Copy(copy) = self else { return None };
-        copy.for_upstream(url, is_trusted).map(Self::Copy)
+        copy.for_upstream(url, is_trusted).map(|copy| Self::Copy(copy.into()))
     }
 }

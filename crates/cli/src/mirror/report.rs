@@ -18,6 +18,7 @@ use zeolite_relay::mirrors::MirrorStatus;
 
 use super::args::{CommandLine, Verbosity};
 use super::outcome::RunOutcome;
+use super::rules::Rules;
 use crate::commands::restore_lines::time_left;
 use crate::commands::terminal;
 
@@ -188,15 +189,26 @@ impl Reporter {
         !matches!(self.format, OutputFormat::Json)
     }
 
-    pub(super) fn finish(&self, outcome: &RunOutcome) -> anyhow::Result<()> {
-        if let OutputFormat::Json = self.format {
-            return terminal::print(json::summary(outcome, self.seconds()));
-        }
+    pub(super) fn clear(&self) {
         if let OutputFormat::Bar(bar) = &self.format {
             bar.finish_and_clear();
         }
+    }
+
+    /// Prints the summary. `rules` is set if the run has written to a store.
+    pub(super) fn finish(&self, outcome: &RunOutcome, rules: Option<&Rules>) -> anyhow::Result<()> {
+        if let OutputFormat::Json = self.format {
+            let mut summary = json::summary(outcome, self.seconds());
+            summary["rules"] = rules.map(|rules| rules.source.name()).into();
+            return terminal::print(summary);
+        }
         if self.verbosity != Verbosity::Quiet || outcome.end() != End::Converged {
             terminal::say(text::summary(outcome, self.seconds(), self.verbosity));
+            if let Some(Rules { source, is_for_relay }) = rules
+                && (*is_for_relay || self.verbosity == Verbosity::Verbose)
+            {
+                terminal::say(format_args!("rules: {source}"));
+            }
         }
         Ok(())
     }

@@ -9,24 +9,25 @@ use super::args::{CommandLine, NO_LOCAL_SIDE, NO_UPSTREAM};
 /// Maximum number of upstream URLs printed for a `[[mirror]]` table.
 const SHOWN_UPSTREAMS_MAX: usize = 3;
 
-const INTO_WITH_KEY_WARNING: &str = "warning: --into publishes everything that the key can read, \
-    including members-only events; a [[mirror]] table in a publicly readable relay leaves those out";
-
 pub(super) struct Selection {
     /// The mirrors to run: at least one, with unique names.
     pub(super) mirrors: Vec<Settings>,
-    /// Startup messages: whether each `[[mirror]]` table runs and why not, then any warning.
+    /// Startup messages: whether each `[[mirror]]` table runs and why not.
     pub(super) notes: Vec<String>,
 }
 
 /// Fails if the command line and the configuration do not fit together.
 pub(super) fn select(cli: &CommandLine, resolved: &Resolved) -> anyhow::Result<Selection> {
     let tables = &resolved.config.mirror;
+    if cli.mirror.is_none() && cli.is_relay_command {
+        bail!("name a relay with --from URL; --help has examples");
+    }
     if cli.mirror.is_none() && tables.is_empty() {
         bail!("{NO_UPSTREAM}; --help has examples");
     }
     // `[[mirror]]` tables may use the default store path; `--from` alone needs an explicit one.
-    if cli.into.is_none() && !resolved.is_given("db") && tables.is_empty() {
+    if cli.into.is_none() && !resolved.is_given("db") && tables.is_empty() && !cli.is_relay_command
+    {
         bail!(NO_LOCAL_SIDE);
     }
     let mut mirrors = Vec::new();
@@ -56,8 +57,8 @@ pub(super) fn select(cli: &CommandLine, resolved: &Resolved) -> anyhow::Result<S
     if mirrors.is_empty() {
         bail!("there is nothing to run\n  {}", notes.join("\n  "));
     }
-    if cli.into.is_some() && !cli.dry_run && mirrors.iter().any(|it| it.auth_key_file.is_some()) {
-        notes.push(INTO_WITH_KEY_WARNING.to_owned());
+    for mirror in &mut mirrors {
+        mirror.private_kinds = Some(resolved.config.auth.private_kinds.clone());
     }
     Ok(Selection { mirrors, notes })
 }

@@ -10,9 +10,12 @@ use super::list_input::{self, Entry};
 use super::{AdminTarget, Success, dry_run_request, print};
 use crate::commands::terminal;
 
-/// Keeps a batch below the relay's limit of 1 MiB per request, and its response small.
+/// Keeps a batch below the relay's limit of 1 MiB per HTTP request, and its response small.
 const BATCH_BYTES_MAX: usize = 900_000;
 const BATCH_ENTRIES_MAX: usize = 10_000;
+
+/// The control socket has no such limit. Each batch rewrites `moderation.json`, so it gets larger ones.
+const LOCAL_BATCH_FACTOR: usize = 10;
 
 /// Enough for a million keys.
 const INPUT_BYTES_MAX: u64 = 64 << 20;
@@ -32,7 +35,7 @@ pub(super) fn read_stdin(method: &str, rest: &[String]) -> anyhow::Result<Vec<En
 /// Prints what the entries would remove and disconnect.
 pub(super) fn preview(relay: &AdminTarget, method: &str, entries: &[Entry]) -> anyhow::Result<()> {
     let mut effects = Vec::new();
-    for batch in batches(entries) {
+    for batch in batches(relay, entries) {
         if let Some(total) = preview_batch(relay, method, batch)? {
             effects.push(total);
             continue;
@@ -47,6 +50,9 @@ pub(super) fn preview(relay: &AdminTarget, method: &str, entries: &[Entry]) -> a
     let total = |name: &str| effects.iter().filter_map(|it| it[name].as_u64()).sum::<u64>();
     terminal::say(format_args!("checked {} entries; nothing was changed", entries.len()));
     terminal::print(format_args!("{} events would be removed", total("events")))?;
+    if let codes @ 1.. = total("invitations") {
+        terminal::print(format_args!("{codes} invite codes would be closed"))?;
+    }
     if method == "blockip" {
         terminal::print(format_args!("{} connections would be closed", total("connections")))?;
     }
@@ -55,10 +61,12 @@ pub(super) fn preview(relay: &AdminTarget, method: &str, entries: &[Entry]) -> a
 
 /// Fails if the relay would reject an entry. Relays that cannot tell in advance pass.
 pub(super) fn check(relay: &AdminTarget, method: &str, entries: &[Entry]) -> anyhow::Result<()> {
-    batches(entries).into_iter().try_for_each(|batch| preview_batch(relay, method, batch).map(drop))
+    batches(relay, entries)
+        .into_iter()
+        .try_for_each(|batch| preview_batch(relay, method, batch).map(drop))
 }
 
-/// Returns `None` if the relay cannot preview a batch, like older releases and other relays.
+/// Returns `None` if the relay cannot preview a batch, like other implementations.
 fn preview_batch(
     relay: &AdminTarget,
     method: &str,
@@ -77,7 +85,8 @@ fn preview_batch(
 /// Applies the entries up to the first that the relay rejects.
 pub(super) fn apply(relay: &AdminTarget, method: &str, entries: &[Entry]) -> anyhow::Result<()> {
     let mut summary = Summary::default();
-    let sent = batches(entries).into_iter().try_for_each(|it| summary.send(relay, method, it));
+    let sent =
+        batches(relay, entries).into_iter().try_for_each(|it| summary.send(relay, method, it));
     let Summary { done, failed, messages, events } = summary;
     let all = entries.len();
     for (message, count) in messages {
@@ -108,7 +117,7 @@ impl Summary {
     fn send(&mut self, relay: &AdminTarget, method: &str, batch: &[Entry]) -> anyhow::Result<()> {
         let reply = relay.call(&batch_request(method, batch))?;
         let result = reply.map(|success| success.result).unwrap_or_default();
-        // Older releases and other relays reject the whole batch.
+        // Other relay implementations reject the whole batch.
         let Some(applied) = result["applied"].as_array() else {
             return batch.iter().try_for_each(|entry| self.send_alone(relay, method, entry));
         };
@@ -160,13 +169,14 @@ impl Summary {
     }
 }
 
-fn batches(mut entries: &[Entry]) -> Vec<&[Entry]> {
+fn batches<'a>(relay: &AdminTarget, mut entries: &'a [Entry]) -> Vec<&'a [Entry]> {
+    let factor = if matches!(relay, AdminTarget::Local(_)) { LOCAL_BATCH_FACTOR } else { 1 };
     let mut batches = Vec::new();
     while !entries.is_empty() {
         let mut bytes = 0;
-        let fitting = entries.iter().take(BATCH_ENTRIES_MAX).take_while(|entry| {
+        let fitting = entries.iter().take(factor * BATCH_ENTRIES_MAX).take_while(|entry| {
             bytes += json!(entry.params).to_string().len();
-            bytes <= BATCH_BYTES_MAX
+            bytes <= factor * BATCH_BYTES_MAX
         });
         let (batch, rest) = entries.split_at(fitting.count().max(1));
         batches.push(batch);
@@ -175,7 +185,7 @@ fn batches(mut entries: &[Entry]) -> Vec<&[Entry]> {
     batches
 }
 
-/// Sends a shared reason only once, which is also the only form that older releases accept.
+/// Sends a shared reason only once, which keeps the request small.
 fn batch_request(method: &str, batch: &[Entry]) -> Value {
     let shared = &batch[0].params[1..];
     let params = if batch.iter().all(|entry| entry.params[1..] == *shared) {

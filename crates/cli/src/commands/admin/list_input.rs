@@ -2,12 +2,21 @@
 //!
 //! Entries are separated by white space or commas, and `#` starts a comment. An entry is a word, a
 //! JSON string, or an object as the `list…` methods print it. Brackets may enclose entries, so a JSON
-//! array is a list too.
+//! array is a list too. Outside brackets, other text after an entry on its line is its reason.
 
 use std::collections::HashSet;
 
 use serde_json::{Value, json};
-use zeolite_policy::{Moderation, check_params, encode_params, manage, methods};
+use zeolite_policy::{Moderation, check_params, encode_params, entry_field, manage, may_be_entry};
+
+/// Bounds the memory of a list of short entries, such as IP addresses.
+const ENTRIES_MAX: usize = 1_000_000;
+
+/// Bounds the memory of one parsed JSON value, which can be 30 times its size.
+const JSON_BYTES_MAX: usize = 1 << 20;
+
+/// Far above what the relay stores of a reason. Each of its words is tested for being an entry.
+const REASON_BYTES_MAX: usize = 4 << 10;
 
 /// One key, event id, kind or IP range of a list.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,72 +27,112 @@ pub(super) struct Entry {
     pub(super) params: Vec<Value>,
 }
 
-/// The field that holds an entry of this method in the output of the `list…` methods. `None` if the
-/// method takes no list.
-pub(super) fn field_of(method: &str) -> Option<&'static str> {
-    match methods().find(|known| known.name == method)?.params {
-        "KEY [REASON]" => Some("pubkey"),
-        "ID [REASON]" => Some("id"),
-        "RANGE [REASON]" => Some("ip"),
-        "KIND" => Some("kind"),
-        _ => None,
-    }
-}
-
 /// Validates all of `text`, and leaves out repeated entries. `rest` holds the method's further
 /// parameters, which an entry's own reason overrides.
 pub(super) fn parse(method: &str, text: &str, rest: &[String]) -> Result<Vec<Entry>, String> {
     let mut seen = HashSet::new();
     let mut entries = Vec::new();
-    for (line, value) in split(text)? {
+    split(method, text, |line, value, reason| {
+        let reason = reason.map(|reason| [reason.to_owned()]);
+        let rest = reason.as_ref().map_or(rest, |reason| reason.as_slice());
         let params =
-            encode(method, &value, rest).map_err(|why| format!("line {line} is wrong: {why}"))?;
+            encode(method, value, rest).map_err(|why| format!("line {line} is wrong: {why}"))?;
         if seen.insert(params[0].to_string()) {
             entries.push(Entry { place: format!("line {line}"), params });
         }
-    }
+        if entries.len() > ENTRIES_MAX {
+            return Err(format!("the list has more than {ENTRIES_MAX} entries; split it"));
+        }
+        Ok(())
+    })?;
     if entries.is_empty() {
         return Err("the list has no entries".to_owned());
     }
     Ok(entries)
 }
 
-/// Returns the entries with their line numbers.
-fn split(text: &str) -> Result<Vec<(usize, Value)>, String> {
-    let is_separator = |c: char| c.is_whitespace() || ",#[]".contains(c);
+fn is_separator(c: char) -> bool {
+    c.is_whitespace() || ",#[]".contains(c)
+}
+
+/// Passes each entry to `visit`, with its line number and the reason that follows it.
+fn split(
+    method: &str,
+    text: &str,
+    mut visit: impl FnMut(usize, &Value, Option<&str>) -> Result<(), String>,
+) -> Result<(), String> {
     let (mut rest, mut line) = (text, 1);
-    let (mut open_brackets, mut values) = (Vec::new(), Vec::new());
+    let (mut depth, mut outer_bracket_line) = (0_usize, 0);
     while let Some(first) = rest.chars().next() {
         let mut length = first.len_utf8();
+        let mut entry = None;
         match first {
             '#' => length = rest.find('\n').unwrap_or(rest.len()),
-            '[' => open_brackets.push(line),
-            ']' => _ = open_brackets.pop().ok_or(format!("line {line} has a ] without a ["))?,
+            '[' => {
+                if depth == 0 {
+                    outer_bracket_line = line;
+                }
+                depth += 1;
+            }
+            ']' => {
+                depth = depth.checked_sub(1).ok_or(format!("line {line} has a ] without a ["))?
+            }
             '{' | '"' => {
-                let mut stream = serde_json::Deserializer::from_str(rest).into_iter();
+                let json = &rest[..rest.floor_char_boundary(JSON_BYTES_MAX)];
+                let mut stream = serde_json::Deserializer::from_str(json).into_iter::<Value>();
                 let value = stream.next().and_then(Result::ok);
-                values.push((line, value.ok_or(format!("line {line} has invalid JSON"))?));
+                entry = Some(value.ok_or_else(|| format!("line {line} has invalid JSON"))?);
                 length = stream.byte_offset();
             }
             _ if is_separator(first) => {}
             _ => {
                 length = rest.find(is_separator).unwrap_or(rest.len());
-                values.push((line, rest[..length].into()));
+                entry = Some(rest[..length].into());
             }
+        }
+        if let Some(entry) = entry {
+            let after = if depth == 0 && entry.is_string() { &rest[length..] } else { "" };
+            let reason =
+                reason_in(method, after).map_err(|why| format!("line {line} is wrong: {why}"))?;
+            length += reason.map_or(0, str::len);
+            visit(line, &entry, reason.map(trim_reason))?;
         }
         line += rest[..length].matches('\n').count();
         rest = &rest[length..];
     }
-    match open_brackets.first() {
-        Some(line) => {
-            Err(format!("the [ in line {line} is never closed, so the list is cut short"))
-        }
-        None => Ok(values),
+    if depth > 0 {
+        return Err(format!(
+            "the [ in line {outer_bracket_line} is never closed, so the list is cut short"
+        ));
     }
+    Ok(())
+}
+
+/// Returns the start of `after` up to the end of its line or a comment, if that is an entry's reason.
+fn reason_in<'a>(method: &str, after: &'a str) -> Result<Option<&'a str>, &'static str> {
+    let is_entry = |word: &str| may_be_entry(method, word.trim_matches('"'));
+    let start = after.trim_start_matches(|c: char| c != '\n' && (c.is_whitespace() || c == ','));
+    let first_word = start.split(is_separator).next().unwrap_or_default();
+    if first_word.is_empty() || first_word.starts_with('{') || is_entry(first_word) {
+        return Ok(None);
+    }
+    let text = after.split(['\n', '#']).next().unwrap_or_default();
+    if text.len() > REASON_BYTES_MAX {
+        return Err("its reason is longer than 4 KiB; put each entry on a line of its own");
+    }
+    let is_whole_entry = |word: &str| encode(method, &word.trim_matches('"').into(), &[]).is_ok();
+    if text.split(is_separator).any(|word| is_entry(word) && is_whole_entry(word)) {
+        return Err("its reason contains another entry; put each entry on a line of its own");
+    }
+    Ok(Some(text))
+}
+
+fn trim_reason(text: &str) -> &str {
+    text.trim_matches(|c: char| c.is_whitespace() || c == ',' || c == '"')
 }
 
 fn encode(method: &str, value: &Value, rest: &[String]) -> Result<Vec<Value>, String> {
-    let field = field_of(method).unwrap_or_default();
+    let field = entry_field(method).unwrap_or_default();
     if value.get("tags").is_some() {
         return Err("it is an event, which may stand for its author or for its tags".to_owned());
     }
@@ -146,6 +195,25 @@ mod tests {
     }
 
     #[test]
+    fn text_after_an_entry_is_its_reason() {
+        let key = PubKey([7; 32]);
+        for (method, text, expected) in [
+            ("banpubkey", format!("{key} spam"), vec!["spam"]),
+            ("banpubkey", format!("{key}\tsells pills, [2026] # old"), vec!["sells pills, [2026]"]),
+            ("banpubkey", format!("\"{key}\",\"a bot\"\n"), vec!["a bot"]),
+            (
+                "blockip",
+                "192.0.2.1 flood\n192.0.2.2 192.0.2.3".to_owned(),
+                vec!["flood", "all", "all"],
+            ),
+        ] {
+            let entries = parse(method, &text, &["all".into()]).unwrap();
+            let reasons: Vec<_> = entries.iter().map(|entry| &entry.params[1]).collect();
+            assert_eq!(json!(reasons), json!(expected), "{text}");
+        }
+    }
+
+    #[test]
     fn arbitrary_text_never_panics() {
         let pieces = ["[", "]", "{", "}", "\"", "#", "\n", ",", " ", "7", "é", "\\", ":", "\u{a0}"];
         for_seeds(2_000, |rng| {
@@ -164,7 +232,10 @@ mod tests {
             ("banevent", format!("{{\n  \"id\": \"{id}\"\n}}"), Ok(1)),
             ("banpubkey", format!("{{\"id\":\"{id}\"}}"), Err("has no \"pubkey\"")),
             ("banpubkey", format!("{{\"pubkey\":\"{id}\",\"tags\":[]}}"), Err("is an event")),
-            ("banpubkey", format!("\n{id} spam"), Err("line 2 is wrong")),
+            ("banpubkey", format!("\n{id} {}", &id[..20]), Err("line 2 is wrong")),
+            ("banpubkey", format!("{id} spam {}", "cd".repeat(32)), Err("another entry")),
+            ("banpubkey", format!("[\"{id}\", \"spam\"]"), Err("line 1 is wrong")),
+            ("disallowkind", "4 spam".to_owned(), Err("line 1 is wrong")),
             ("banpubkey", format!("[\n\"{id}\","), Err("never closed")),
             ("banpubkey", "# nothing".to_owned(), Err("no entries")),
         ] {

@@ -3,7 +3,7 @@
 //! Neither measure can be trusted alone. A clock may be wrong, and a log may have been restored from
 //! an older copy. So one copy is newer than another only if its time and its log agree.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,8 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use zeolite_proto::Seq;
-use zeolite_relay::data_dir::is_unfinished_copy;
+use zeolite_relay::cli::data_dir::is_unfinished_copy;
+use zeolite_relay::cli::restore::{BackupAge, LABEL_FILE, Lineage};
 use zeolite_store::{DATA_FILE, RepairSource};
 
 use super::label::{self, Label, store_hash};
@@ -35,6 +36,8 @@ pub(in crate::commands) struct Copy {
     pub(in crate::commands) label: Option<Label>,
     /// The [`store_hash`] of the original.
     pub(in crate::commands) store: Option<String>,
+    /// `None` if it is unknown.
+    pub(in crate::commands) lineage: Option<Lineage>,
     /// Unix time in milliseconds, from the label or else the name.
     pub(in crate::commands) made_at: Option<u64>,
     pub(in crate::commands) last_seq: Option<Seq>,
@@ -51,16 +54,20 @@ impl Copy {
         let source = RepairSource::open(path).ok();
         let is_used = path.join("zeolite.lock").exists();
         let missing = match &label {
+            _ if label::is_too_large(path) => vec![LABEL_FILE.to_owned()],
             _ if is_used => Vec::new(),
             Some(label) if !label.files.is_empty() => label.missing_files(path),
             _ if !path.join(DATA_FILE).exists() => vec![DATA_FILE.to_owned()],
-            None if time_in_name(path, DATED_PREFIX).is_some() => vec![label::FILE.to_owned()],
+            None if time_in_name(path, DATED_PREFIX).is_some() => vec![LABEL_FILE.to_owned()],
             _ => Vec::new(),
         };
         let store = source.as_ref().and_then(RepairSource::id).map(store_hash);
         let named_at = time_in_name(path, DATED_PREFIX).or(time_in_name(path, SCRIPT_PREFIX));
+        // Without its origin, a restored store's copy would pass for one of the original.
+        let has_origin = !missing.iter().any(|name| name == "origin.json");
         Self {
             path: path.into(),
+            lineage: Lineage::read(path).filter(|_| has_origin),
             store: store.or_else(|| label.as_ref()?.store.clone()),
             made_at: label.as_ref().map(|label| label.made_at).or(named_at),
             last_seq: source.as_ref().and_then(RepairSource::last_seq),
@@ -69,6 +76,15 @@ impl Copy {
             missing,
             is_used,
         }
+    }
+
+    pub(in crate::commands) fn age(&self) -> BackupAge {
+        BackupAge::new(self.made_at, self.last_seq.unwrap_or(Seq::ZERO).0)
+    }
+
+    /// Whether it is known to be part of this history of its store.
+    pub(in crate::commands) fn is_part_of(&self, history: Option<&Lineage>) -> bool {
+        history.zip(self.lineage.as_ref()).is_some_and(|(it, own)| it.includes(own, self.age()))
     }
 
     /// Whether it has all its files, and its log can be measured.
@@ -99,10 +115,10 @@ impl Copy {
 /// Whether `path` is a copy or part of one, or a directory that is inaccessible and so may be one.
 pub(in crate::commands) fn is_copy(path: &Path) -> bool {
     let has = |name: &str| {
-        File::open(path.join(name)).err().is_none_or(|error| error.kind() != ErrorKind::NotFound)
+        path.join(name).metadata().err().is_none_or(|error| error.kind() != ErrorKind::NotFound)
     };
     let is_dated = time_in_name(path, DATED_PREFIX).is_some();
-    path.is_dir() && (is_dated || has(label::FILE) || has(DATA_FILE))
+    path.is_dir() && (is_dated || has(LABEL_FILE) || has(DATA_FILE))
 }
 
 /// Lists the copies in `dir`, oldest first by their time.
@@ -120,18 +136,35 @@ pub(in crate::commands) fn list(dir: &Path) -> io::Result<Vec<Copy>> {
     Ok(copies)
 }
 
-/// Pairs each of the [listed](list) `copies` with the number of others that supersede it, and sorts
-/// them by that number, highest first. Copies dated after `now` were made with another clock, and
-/// count as the oldest, so that they don't stay until that date.
+/// Completes a `lineage` with what the `copies` of its store reveal about its ancestors.
+pub(in crate::commands) fn with_known_ancestors(
+    lineage: Option<Lineage>,
+    copies: &[Copy],
+) -> Option<Lineage> {
+    let mut lineage = lineage?;
+    for copy in copies {
+        copy.lineage.iter().for_each(|parent| lineage.learn_from(parent, copy.age()));
+    }
+    Some(lineage)
+}
+
+/// Pairs each of the [listed](list) `copies` of one store with the number of others that supersede it,
+/// and sorts them by that number, highest first. Copies dated after `now` were made with another clock,
+/// and count as the oldest, so that they don't stay until that date.
 pub(super) fn rank(mut copies: Vec<Copy>, now: u64) -> Vec<(usize, Copy)> {
     copies.sort_by_key(|copy| copy.made_at <= Some(now));
-    // Positions stand in for the times, which also breaks ties.
-    (0..).zip(&mut copies).for_each(|(position, copy)| copy.made_at = Some(position));
-    let newer_than = |copy: &Copy| {
-        copies.iter().filter(|other| other.path != copy.path && other.supersedes(copy)).count()
-    };
-    let mut ranked = Vec::from_iter(copies.iter().map(|copy| (newer_than(copy), copy.clone())));
-    ranked.sort_by_key(|(newer, _)| std::cmp::Reverse(*newer));
+    // The log lengths of the later copies, longest first. A new one nearly always goes at the end.
+    let mut later: Vec<Option<Seq>> = Vec::new();
+    let mut ranked = Vec::new();
+    for copy in copies.into_iter().rev() {
+        let newer = later.partition_point(|last_seq| *last_seq >= copy.last_seq);
+        if copy.is_whole() {
+            later.insert(newer, copy.last_seq);
+        }
+        ranked.push((newer, copy));
+    }
+    ranked.sort_by_key(|(newer, _)| *newer);
+    ranked.reverse();
     ranked
 }
 

@@ -10,12 +10,15 @@ use std::time::UNIX_EPOCH;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use zeolite_proto::relay_url_without_query;
+use zeolite_relay::cli::identity::as_owner;
+use zeolite_relay::cli::restore::{LABEL_BYTES_MAX, LABEL_FILE};
 use zeolite_relay::config::Config;
-use zeolite_relay::system::identity::as_owner;
 use zeolite_store::{CopySource, DATA_FILE};
 
-pub(in crate::commands) const FILE: &str = "backup.json";
 const VERSION: u64 = 1;
+
+/// How much of a label's text a message quotes. No path is longer on most systems.
+const QUOTED_CHARS_MAX: usize = 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::commands) struct Label {
@@ -42,9 +45,13 @@ impl Label {
         }
     }
 
-    /// Returns `None` if the label is missing or unreadable, or has a later version.
+    /// Returns `None` if the label is missing, unreadable or too large, or has a later version.
     pub(super) fn read(dir: &Path) -> Option<Self> {
-        let mut json: Value = serde_json::from_slice(&fs::read(dir.join(FILE)).ok()?).ok()?;
+        let path = dir.join(LABEL_FILE);
+        if !path.is_file() || is_too_large(dir) {
+            return None;
+        }
+        let mut json: Value = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
         let label = Self {
             store: json["store"].as_str().map(str::to_owned),
             made_at: json["made_at"].as_u64()?,
@@ -60,7 +67,7 @@ impl Label {
     pub(super) fn write(&self, dir: &Path, data_bytes: u64) -> io::Result<()> {
         let mut files = BTreeMap::from([(DATA_FILE.to_owned(), data_bytes)]);
         list_files(dir, "", &mut files)?;
-        let json = json!({
+        let mut json = json!({
             "version": VERSION,
             "store": self.store,
             "made_at": self.made_at,
@@ -68,7 +75,12 @@ impl Label {
             "urls": self.urls,
             "files": files,
         });
-        let path = dir.join(FILE);
+        if json.to_string().len() as u64 > LABEL_BYTES_MAX {
+            // The essential files are all at the top level.
+            files.retain(|name, _| !name.contains('/') || name.starts_with("spare/"));
+            json["files"] = json!(files);
+        }
+        let path = dir.join(LABEL_FILE);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
         file.write_all(json.to_string().as_bytes())?;
         file.sync_all()
@@ -83,6 +95,16 @@ impl Label {
         let has_spare = |name: &str| dir.join(name).exists() && is_whole(&format!("spare/{name}"));
         self.files.keys().filter(|name| !is_whole(name) && !has_spare(name)).cloned().collect()
     }
+}
+
+pub(in crate::commands) fn is_too_large(dir: &Path) -> bool {
+    dir.join(LABEL_FILE).metadata().is_ok_and(|file| file.len() > LABEL_BYTES_MAX)
+}
+
+/// Keeps text from a backup on one line. The terminal module escapes the other control characters.
+pub(in crate::commands) fn printable(text: &str) -> String {
+    let start = String::from_iter(text.chars().take(QUOTED_CHARS_MAX));
+    start.replace('\n', "\\u000a").replace('\t', "\\u0009")
 }
 
 /// Leaves out symbolic links, and names that JSON cannot hold.
@@ -102,7 +124,7 @@ fn list_files(dir: &Path, prefix: &str, files: &mut BTreeMap<String, u64>) -> io
 
 /// Identifies a store without revealing its id, which is a secret.
 pub(super) fn store_hash(id: [u8; 16]) -> String {
-    faster_hex::hex_string(&Sha256::new_with_prefix(FILE).chain_update(id).finalize()[..16])
+    faster_hex::hex_string(&Sha256::new_with_prefix(LABEL_FILE).chain_update(id).finalize()[..16])
 }
 
 /// `relay.urls`, normalised.

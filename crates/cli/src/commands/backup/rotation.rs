@@ -11,19 +11,19 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use indicatif::HumanBytes;
+use zeolite_relay::cli::backup_status::BackupRun;
+use zeolite_relay::cli::data_dir::REPAIR_ADVICE;
+use zeolite_relay::cli::identity::{as_owner, at_named_path};
+use zeolite_relay::cli::restore::Lineage;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::REPAIR_ADVICE;
-use zeolite_relay::data_dir::backup_status::BackupRun;
-use zeolite_relay::data_dir::restore::check_members;
-use zeolite_relay::system::identity::at_named_path;
-use zeolite_store::{DATA_FILE, check_store};
+use zeolite_store::DATA_FILE;
 
 use super::catalog::{self, Copy};
 use super::label::{Label, now_ms};
 use super::space::{self, Disk, copies_to_remove};
-use super::{Copied, copy_snapshot, open_source, write_copy};
+use super::{Copied, copy_snapshot, open_source, verify, write_copy};
 use crate::commands::store::ensure_exists;
-use crate::commands::{Exit, check, disk, output_dir, terminal};
+use crate::commands::{Exit, disk, output_dir, terminal};
 
 /// How long to wait for freed space that the new copy needs, and for space that a later run needs.
 const WAIT_BEFORE_COPY: Duration = Duration::from_secs(40);
@@ -78,8 +78,15 @@ fn rotate(dir: &Path, keep: usize, config: &Config) -> anyhow::Result<Rotated> {
     let store = label.store.as_deref();
     let store = store.with_context(|| format!("{}: {REPAIR_ADVICE}", config.db.display()))?;
     // Machines that share a network file system may not see each other's lock.
-    let scratch = dir.join(format!("{}{store}", catalog::SCRATCH_PREFIX));
-    let mut rotation = Rotation { dir, keep, config, store, scratch, is_short_of_copies: false };
+    let lineage = as_owner(|| Lineage::read(&config.db));
+    let branch = lineage.as_ref().and_then(Lineage::branch);
+    let branch = branch.map(|branch| format!("-{branch:x}")).unwrap_or_default();
+    let scratch = dir.join(format!("{}{store}{branch}", catalog::SCRATCH_PREFIX));
+    if lineage.is_none() {
+        terminal::warn("origin.json is unreadable, so no copy is pruned; restore it from a backup");
+    }
+    let mut rotation =
+        Rotation { dir, keep, config, store, lineage, scratch, is_short_of_copies: false };
     rotation.remove_scratch()?;
     let (path, copied) = rotation.fit_copy(&label)?;
     let exit = copied.report(&path);
@@ -95,17 +102,20 @@ struct Rotation<'a> {
     config: &'a Config,
     /// The store's hash, as in its copies' labels.
     store: &'a str,
+    /// `None` if it is unknown.
+    lineage: Option<Lineage>,
     scratch: PathBuf,
     /// Whether a copy that `keep` asks for has been removed for its space.
     is_short_of_copies: bool,
 }
 
 impl Rotation<'_> {
-    /// The copies that may be pruned, [ranked](catalog::rank).
-    fn own_copies(&self) -> io::Result<Vec<(usize, Copy)>> {
-        let mut copies = catalog::list(self.dir)?;
+    /// Those of the `copies` that may be pruned, [ranked](catalog::rank).
+    fn own_copies(&self, mut copies: Vec<Copy>) -> Vec<(usize, Copy)> {
+        let lineage = catalog::with_known_ancestors(self.lineage.clone(), &copies);
         copies.retain(|copy| copy.is_prunable_copy_of(self.store));
-        Ok(catalog::rank(copies, now_ms()))
+        copies.retain(|copy| copy.is_part_of(lineage.as_ref()));
+        catalog::rank(copies, now_ms())
     }
 
     /// Adds a copy, after making space for it if necessary.
@@ -126,7 +136,10 @@ impl Rotation<'_> {
     /// Prunes ahead of time if the new copy would not fit otherwise, or every later run would fail too.
     /// Returns whether it removed anything.
     fn make_space(&mut self, disk: &Disk) -> anyhow::Result<bool> {
-        let copies = self.own_copies()?;
+        if disk.free_bytes >= disk.bytes_for_copy() {
+            return Ok(false);
+        }
+        let copies = self.own_copies(catalog::list(self.dir)?);
         let (older, newest) = copies.split_at(copies.partition_point(|(newer, _)| *newer > 0));
         let count = copies_to_remove(&sizes_of(older), disk.free_bytes, disk.bytes_for_copy());
         let Some(count @ 1..) = count else { return Ok(false) };
@@ -146,17 +159,12 @@ impl Rotation<'_> {
 
     fn add_copy(&self, label: &Label) -> anyhow::Result<(PathBuf, Copied)> {
         let (config, source) = (self.config, open_source(self.config)?);
-        let copied = write_copy(&self.scratch, config, "backup", Some(label), |staging| {
-            let bytes = copy_snapshot(source, &config.db, staging)?;
-            verify(staging).context(
-                "the new copy fails its check and was discarded; run `check` on the store",
-            )?;
-            Ok(bytes)
+        let mut copied = write_copy(&self.scratch, config, "backup", Some(label), |staging| {
+            copy_snapshot(source, &config.db, staging)
         })?;
-        if let Err(error) = check_members(&self.scratch) {
+        if let Some(defect) = copied.defect.take() {
             self.remove_scratch()?;
-            let db = config.db.display();
-            bail!("the new copy was discarded, because {error}; repair that file in {db}");
+            return Err(defect.context("the new copy fails its check and was discarded"));
         }
         let path = catalog::new_path(self.dir, label.made_at)?;
         self.rename(&self.scratch, &path)?;
@@ -167,7 +175,9 @@ impl Rotation<'_> {
     /// what the disk is too small for.
     fn prune(&self, new: &Path) -> anyhow::Result<Option<String>> {
         let disk = Disk::measure(&self.config.db, self.dir)?;
-        let mut older = self.own_copies()?;
+        let copies = catalog::list(self.dir)?;
+        let all_count = copies.len();
+        let mut older = self.own_copies(copies);
         let own_count = older.len();
         older.retain(|(newer, copy)| *newer > 0 && copy.path != new);
         let sizes = sizes_of(&older);
@@ -195,11 +205,12 @@ impl Rotation<'_> {
                  wrong clock, a restore or another machine",
             );
         }
-        let others = catalog::list(self.dir)?.len().saturating_sub(kept);
+        let others = all_count - own_count;
         if others > 0 {
             terminal::say(format_args!(
-                "{others} more will never be pruned: they were made without --keep, by another user \
-                 or from another store, or have been renamed or used as a store"
+                "{others} more will never be pruned: they were made without --keep, by another user, \
+                 from another store or from another branch of this one, or have been renamed or used \
+                 as a store"
             ));
         }
         let verdict = if is_conflict {
@@ -245,12 +256,4 @@ impl Rotation<'_> {
 fn sizes_of(copies: &[(usize, Copy)]) -> Vec<u64> {
     let size = |copy: &Copy| copy.path.join(DATA_FILE).metadata().map_or(0, |file| file.len());
     copies.iter().map(|(_, copy)| size(copy)).collect()
-}
-
-/// Runs the same checks as `check`.
-fn verify(dir: &Path) -> anyhow::Result<()> {
-    match check::first_problem(|watch| check_store(dir, watch))? {
-        Some(problem) => bail!("it is corrupt: {problem}"),
-        None => Ok(()),
-    }
 }

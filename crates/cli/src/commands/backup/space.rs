@@ -13,13 +13,18 @@ const MIB: u64 = 1 << 20;
 /// With space for fewer copies than this, an exact figure is worth flushing the whole file system.
 const TIGHT_BELOW_COPIES: u64 = 8;
 
+/// ZFS rounds a dataset's free space down to its record size, which is a power of two up to this.
+const RECORD_BYTES_MAX: u64 = 16 * MIB;
+
 /// The disk that holds a backup directory.
 pub(super) struct Disk {
     pub(super) free_bytes: u64,
     /// Whether the store draws on the same free space.
     pub(super) has_store: bool,
     /// The size of the store's file, and so of a new copy.
-    store_bytes: u64,
+    pub(super) store_bytes: u64,
+    /// The free space as the store sees it.
+    store_free_bytes: u64,
 }
 
 impl Disk {
@@ -33,9 +38,11 @@ impl Disk {
         }
         // Btrfs subvolumes and ZFS datasets have their own device numbers, but report their pool's free
         // space. A write between the two calls can make it differ, so there are several attempts.
-        let is_same_pool = (0..5).any(|_| free_on_disk(dir) == free_on_disk(&data_file));
+        let free = |path: &Path| free_on_disk(path).unwrap_or(0) as u64;
+        let is_same_pool = (0..5).any(|_| may_be_equal(free(dir), free(&data_file)));
         Ok(Self {
-            free_bytes: free_on_disk(dir).unwrap_or(0) as u64,
+            free_bytes: free(dir),
+            store_free_bytes: free(&data_file),
             has_store: is_same_pool || dir.metadata()?.dev() == file.dev(),
             store_bytes: file.len(),
         })
@@ -43,7 +50,7 @@ impl Disk {
 
     /// The free space that it takes to make a copy now.
     pub(super) fn bytes_for_copy(&self) -> u64 {
-        self.store_bytes + if self.has_store { headroom(self.store_bytes) } else { 0 }
+        self.store_bytes + if self.has_store { self.headroom(self.store_bytes) } else { 0 }
     }
 
     /// The free space to leave between backups. The store may use it to grow to its size `limit`,
@@ -55,8 +62,47 @@ impl Disk {
         // Free pages and merges make the file up to a quarter larger than the limit.
         let full_bytes = limit.map_or(0, |limit| limit.saturating_add(limit / 4));
         let growth = full_bytes.saturating_sub(self.store_bytes);
-        growth.saturating_add(headroom(full_bytes)).max(self.bytes_for_copy())
+        growth.saturating_add(self.headroom(full_bytes)).max(self.bytes_for_copy())
     }
+
+    /// Twice the store's reserve for deletions, even after its file system has rounded it down.
+    /// Eviction starts below 1.25 times the reserve.
+    fn headroom(&self, store_bytes: u64) -> u64 {
+        let bytes = (store_bytes / 4).clamp(4 * MIB, 512 * MIB);
+        bytes.next_multiple_of(rounding(self.store_free_bytes))
+    }
+
+    /// The free space on the store's disk below which a running backup gives up: 1.5 times the reserve.
+    /// A disk that was tight to begin with may lose half of what it had.
+    pub(super) fn free_bytes_min(&self) -> u64 {
+        (self.headroom(self.store_bytes) / 4 * 3).min(self.store_free_bytes / 2)
+    }
+
+    /// Fails if a copy would leave the store so little disk space that a relay evicts or rejects events.
+    pub(super) fn check_headroom(&self) -> anyhow::Result<()> {
+        // Some network file systems always report 0, but not next to a store that reports more.
+        let is_known = self.free_bytes > 0 || self.store_free_bytes > 0;
+        if self.has_store && is_known && self.free_bytes < self.bytes_for_copy() {
+            bail!(
+                "the disk is full: the copy needs {} MiB, the store on the same disk needs another {} \
+                 MiB, and {} MiB are free; free up disk space, or back up to another disk",
+                self.store_bytes.div_ceil(MIB),
+                self.headroom(self.store_bytes) / MIB,
+                self.free_bytes / MIB
+            );
+        }
+        Ok(())
+    }
+}
+
+/// The largest record size that an amount of free space may have been rounded to.
+fn rounding(free_bytes: u64) -> u64 {
+    1 << (free_bytes | RECORD_BYTES_MAX).trailing_zeros()
+}
+
+/// Whether two amounts of free space may be the same one, rounded to different record sizes.
+fn may_be_equal(one: u64, other: u64) -> bool {
+    one.abs_diff(other) < rounding(one).max(rounding(other))
 }
 
 /// Waits until removals have raised the free space in `dir` to `bytes`. Btrfs and ZFS free space in
@@ -77,28 +123,6 @@ fn sync_file_system(dir: &Path) {
 
 #[cfg(not(target_os = "linux"))]
 fn sync_file_system(_dir: &Path) {}
-
-/// Twice the store's reserve for deletions. Eviction starts below 1.25 times the reserve.
-fn headroom(store_bytes: u64) -> u64 {
-    (store_bytes / 4).clamp(4 * MIB, 512 * MIB)
-}
-
-/// Fails if a backup in `dir` would leave the store so little disk space that a relay evicts or rejects
-/// events.
-pub(super) fn check_headroom(db: &Path, dir: &Path) -> anyhow::Result<()> {
-    let disk = Disk::measure(db, dir)?;
-    // Some network file systems always report 0.
-    if disk.has_store && (1..disk.bytes_for_copy()).contains(&disk.free_bytes) {
-        bail!(
-            "the disk is full: the copy needs {} MiB, the store on the same disk needs another {} MiB, \
-             and {} MiB are free; free up disk space, or back up to another disk",
-            disk.store_bytes.div_ceil(MIB),
-            headroom(disk.store_bytes) / MIB,
-            disk.free_bytes / MIB
-        );
-    }
-    Ok(())
-}
 
 /// How many of the copies with these `sizes` must be removed, in order, to raise `free_bytes` to
 /// `wanted_bytes`. `None` if removing all of them is not enough.
@@ -125,9 +149,24 @@ mod tests {
             (true, 2000, Some(1600), 2000 + 500),
             (true, 4000, Some(16), 4000 + 512),
         ] {
-            let disk = Disk { free_bytes: 0, has_store, store_bytes: store_mib * MIB };
+            let disk = Disk {
+                free_bytes: 0,
+                has_store,
+                store_bytes: store_mib * MIB,
+                store_free_bytes: 1,
+            };
             assert_eq!(disk.bytes_to_leave(limit_mib.map(|mib| mib * MIB)), expected_mib * MIB);
         }
+    }
+
+    #[test]
+    fn free_space_is_the_same_pool_however_it_is_rounded() {
+        let free = 1000 * MIB + 12_345_678;
+        for (one, other) in (9..=24).flat_map(|one| (9..=24).map(move |other| (one, other))) {
+            assert!(may_be_equal(free >> one << one, free >> other << other), "{one} {other}");
+        }
+        assert!(!may_be_equal(1024 * MIB, 1040 * MIB));
+        assert!(!may_be_equal(100 * MIB + 4096, 101 * MIB + 4096));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::{mem, thread};
 
 use anyhow::Context;
 use zeolite_proto::EventRef;
-use zeolite_relay::system::crash::ExitLock;
+use zeolite_relay::cli::crash::ExitLock;
 
 use super::sink::Sink;
 use crate::commands::terminal;

@@ -12,8 +12,8 @@ use bzip2::write::BzEncoder;
 use flate2::write::GzEncoder;
 use lz4_flex::frame::{FrameEncoder, FrameInfo};
 use lzma_rust2::{XzOptions, XzWriter};
-use zeolite_relay::system::escape::escape_controls;
-use zeolite_relay::system::identity::at_named_path;
+use zeolite_relay::cli::identity::at_named_path;
+use zeolite_relay::cli::system::escape_controls;
 
 /// zstd's own default: about 500 MB/s, a fifth of the size.
 const ZSTD_LEVEL: i32 = 3;

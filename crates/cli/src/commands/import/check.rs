@@ -1,5 +1,7 @@
 //! Parses, validates and verifies a chunk of events, with the same rules as for client events.
 
+use std::sync::OnceLock;
+
 use anyhow::Context;
 use zeolite_policy::{Policy, Retention};
 use zeolite_proto::{Event, EventParser, Outcome, Timestamp, UnhashedEvent, Verified};
@@ -10,15 +12,13 @@ use super::Import;
 use super::chunk::{Chunk, Item};
 use super::scan::{ScanItem, Scanner};
 use super::tally::{Location, Tally};
-use zeolite_relay::EventGate;
-use zeolite_relay::config::SignatureVerifier;
-use zeolite_relay::config::{Config, ExtraSettings};
-use zeolite_relay::data_dir::policy::PolicyState;
-use zeolite_relay::data_dir::retention_floor;
-use zeolite_relay::system::clock::now;
-use zeolite_relay::system::signature::EventVerifier;
-use zeolite_relay::upkeep::members::ContactLists;
-use zeolite_relay::upkeep::retention::intake::Intake;
+use zeolite_relay::cli::clock::now;
+use zeolite_relay::cli::data_dir::{PolicyState, open_to_read};
+use zeolite_relay::cli::retention::{ContactLists, Intake};
+use zeolite_relay::cli::service::EventGate;
+use zeolite_relay::cli::system::EventVerifier;
+use zeolite_relay::cli::watermark_file;
+use zeolite_relay::config::{Config, SignatureVerifier};
 
 /// Smaller stores usually fit in the page cache, where preloading would only duplicate lookups.
 const PRELOADED_STORE_BYTES_MIN: usize = 2 << 30;
@@ -32,11 +32,12 @@ pub(super) struct CheckedChunk<E> {
 /// The checks that run before signature verification. Shared by all workers.
 pub(super) struct Prechecks {
     config: Config,
-    extra: ExtraSettings,
     publisher: Publisher<'static>,
     retention: Retention,
     /// Set only with `--policy`.
     policy: Option<(Policy, Store)>,
+    /// The destination, unless it is remote. A running relay's store is opened at the first rejection.
+    store: OnceLock<Option<Store>>,
 }
 
 impl Prechecks {
@@ -45,22 +46,34 @@ impl Prechecks {
         let is_trusted = import.args.protected || import.args.no_verify;
         let publisher = if is_trusted { Publisher::Trusted } else { Publisher::Carrier };
         let retention = import.config.rules().retention;
-        Self {
-            config: import.config.clone(),
-            extra: import.extra.clone(),
-            publisher,
-            retention,
-            policy: None,
-        }
+        let store = if import.args.to.is_some() { OnceLock::from(None) } else { OnceLock::new() };
+        Self { config: import.config.clone(), publisher, retention, policy: None, store }
+    }
+
+    pub(super) fn set_store(&mut self, store: Store) {
+        self.store = Some(store).into();
+    }
+
+    /// For a members-only store, which shows protected events to nobody outside its community.
+    pub(super) fn accept_protected(&mut self) {
+        self.publisher = Publisher::Trusted;
+    }
+
+    fn is_stored(&self, event: &Event) -> bool {
+        let store = self.store.get_or_init(|| open_to_read(&self.config).ok());
+        let snapshot = store.as_ref().and_then(|store| store.snapshot().ok());
+        snapshot
+            .is_some_and(|it| it.contains_each([event.view()].into_iter()).is_ok_and(|it| it[0]))
     }
 
     /// Adds the policy that a relay with this configuration and store would apply.
     pub(super) fn load_policy(&mut self, store: Store) -> anyhow::Result<()> {
         let state = PolicyState::open(self.config.rules(), &self.config.db)?;
-        if retention_floor::is_outdated(&store, &state.current().rules.retention)? {
-            state.set_floor(None);
+        if watermark_file::is_outdated(&store, &state.current().rules.retention)? {
+            state.set_watermark(None);
         }
         ContactLists::load(&store, &state).context("cannot read the contact lists")?;
+        self.set_store(store.clone());
         self.policy = Some((Policy::clone(&state.current()), store));
         Ok(())
     }
@@ -68,7 +81,7 @@ impl Prechecks {
     fn for_chunk(&self) -> ChunkChecks<'_> {
         let gate = EventGate::new(&self.config, self.publisher);
         let gate = match &self.policy {
-            Some((policy, store)) => gate.with_policy(policy, store).with_extra(&self.extra),
+            Some((policy, store)) => gate.with_policy(policy, store),
             None => gate,
         };
         ChunkChecks { gate, prechecks: self, now: now() }
@@ -82,7 +95,7 @@ struct ChunkChecks<'a> {
     now: Timestamp,
 }
 
-/// Parses a chunk, and filters out ephemeral events and events that a relay would reject.
+/// Parses a chunk, and filters out ephemeral and expired events, and events that a relay would reject.
 pub(super) fn parse(mut chunk: Chunk, gate: &Prechecks) -> CheckedChunk<Event> {
     if UnhashedEvent::prefers_batches() {
         parse_plain_lines(&mut chunk);
@@ -134,10 +147,17 @@ impl CheckedChunk<Event> {
         if event.view().kind().is_ephemeral() {
             return self.tally.add(Outcome::Ephemeral, location);
         }
+        if event.view().is_expired(*now) {
+            return self.tally.add(Outcome::Expired, location);
+        }
         match gate.check(event.view()) {
             Ok(()) => {
                 location.intake = Intake::of(event.view(), &prechecks.retention, *now);
                 self.events.push((location, event));
+            }
+            Err(_) if prechecks.is_stored(&event) => {
+                location.intake = Intake::of(event.view(), &prechecks.retention, *now);
+                self.tally.add(Outcome::Duplicate, location);
             }
             Err(outcome) => {
                 if let Some((policy, _)) = &prechecks.policy {

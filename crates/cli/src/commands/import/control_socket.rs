@@ -7,9 +7,9 @@ use super::check::{CheckedChunk, Prechecks, parse};
 use super::tally::Tally;
 use super::{Import, ImportResult, show_progress};
 use crate::commands::{disk, status};
+use zeolite_relay::cli::control::{Audience, RunningRelay};
+use zeolite_relay::cli::data_dir::open_to_read;
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::open_to_read;
-use zeolite_relay::service::control::RunningRelay;
 
 /// About 1,000 events per request. Other commands are blocked while the relay commits one.
 const CHUNK_BYTES: usize = 2 << 20;
@@ -21,6 +21,9 @@ pub(super) async fn run(import: &Import<'_>, relay: &RunningRelay) -> anyhow::Re
         status::check_restrictions(&relay.status()?, config)?;
     }
     let mut gate = Prechecks::new(import);
+    if relay.status().is_ok_and(|status| status.access.read == Audience::Members) {
+        gate.accept_protected();
+    }
     if args.policy {
         gate.load_policy(open_to_read(config)?)?;
     }

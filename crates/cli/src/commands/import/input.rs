@@ -4,7 +4,7 @@
 //! |---|---|
 //! | compression | gzip, zstd, xz, bzip2 and lz4, including concatenated and zero-padded streams, with window sizes up to 128 MiB |
 //! | archive | zip and tar, including concatenated archives and duplicate file names. Up to six layers can be nested, such as a `.tar.gz` inside a zip. The import fails if a zip contains data that its directory does not list |
-//! | encoding | UTF-8 and UTF-16, with or without a byte order mark, and Windows-1252; LF, CR LF or CR line endings |
+//! | encoding | UTF-8, and UTF-16 with a byte order mark; LF, CR LF or CR line endings |
 //! | JSON | one event per line (NDJSON, JSONL), pretty-printed or concatenated events, and RFC 7464 sequences; events inside arrays, protocol messages (`["EVENT","sub",{..}]`), objects (`{"events":[..]}`), strings, or `window.data = [..]` |
 //! | tables | a column of complete events in CSV, `psql` or `sqlite3` output, PostgreSQL `COPY` text, or `INSERT` statements |
 //! | logs | lines with other text before the event. A line with no event is counted as `refused` |

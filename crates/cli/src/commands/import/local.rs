@@ -15,8 +15,9 @@ use super::tally::{Location, Tally};
 use super::{Import, ImportResult, show_progress};
 use crate::commands::store::open_to_write;
 use crate::commands::{disk, terminal};
-use zeolite_relay::system::clock;
-use zeolite_relay::system::signature::EventVerifier;
+use zeolite_relay::cli::clock;
+use zeolite_relay::cli::data_dir::is_for_members;
+use zeolite_relay::cli::system::EventVerifier;
 
 /// Without a terminal, a progress line is printed once per this many events.
 const EVENTS_PER_LOG_LINE: u64 = 1_000_000;
@@ -28,8 +29,13 @@ pub(super) fn run(import: &Import<'_>) -> anyhow::Result<ImportResult> {
     let advice = "stop it, or publish through it with import --to ws://ADDRESS";
     let (store, mut writer) = open_to_write(config, advice)?;
     let verifier = (!args.no_verify).then(EventVerifier::default);
-    let setting = import.extra.server_signature_verifier;
+    let setting = import.config.server.signature_verifier;
     let mut gate = Prechecks::new(import);
+    gate.set_store(store.clone());
+    // With `make_public`, a configuration that is not members-only is about to open the store.
+    if config.auth.members_only || (is_for_members(&store)? && !config.auth.make_public) {
+        gate.accept_protected();
+    }
     if args.policy {
         gate.load_policy(store.clone())?;
     }

@@ -1,12 +1,14 @@
 //! `import --to`: publishes events to a relay over one WebSocket connection.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use anyhow::bail;
 use indicatif::ProgressBar;
-use zeolite_client::{Connector, Published, Publisher, RelayAddress, UploadOutcome};
-use zeolite_proto::{Event, EventId, Outcome};
+use zeolite_client::{
+    Connector, Published, Publisher, RelayAddress, UploadOutcome, reports_deletion,
+};
+use zeolite_proto::{Event, EventId, Kind, Outcome};
 
 use super::check::{CheckedChunk, Prechecks, parse};
 use super::tally::{Location, Tally};
@@ -25,7 +27,9 @@ pub(super) async fn run(import: &Import<'_>, url: &str) -> anyhow::Result<Import
     let connector = Connector::new(RelayAddress::parse(url)?, ca, CONNECT_TIMEOUT)?;
     let gate = Prechecks::new(import);
     let mut results = import.spawn_reader(usize::MAX, move |chunk| parse(chunk, &gate))?;
+    let private_kinds = &import.config.auth.private_kinds;
     let mut sender = EventSender {
+        held_kinds: if import.args.private { BTreeSet::new() } else { private_kinds.clone() },
         publisher: Publisher::new(connector),
         names: input_names(import.args),
         locations: HashMap::new(),
@@ -39,6 +43,8 @@ pub(super) async fn run(import: &Import<'_>, url: &str) -> anyhow::Result<Import
 /// Publishes events, and tallies the outcome for each input line.
 struct EventSender {
     publisher: Publisher,
+    /// The kinds that are not sent, because the relay may serve them to anyone.
+    held_kinds: BTreeSet<Kind>,
     names: Vec<String>,
     /// Input locations of the in-flight events. An event that appears repeatedly is sent once.
     locations: HashMap<EventId, Vec<Location>>,
@@ -74,6 +80,10 @@ impl EventSender {
             if !event.has_signature() {
                 self.tally
                     .reject(&"unsigned: it may be a decrypted message, and was not sent", location);
+                continue;
+            }
+            if self.held_kinds.contains(&event.kind()) {
+                self.tally.reject(&"held back: the kind is private", location);
                 continue;
             }
             let locations = self.locations.entry(event.id()).or_default();
@@ -120,8 +130,7 @@ impl EventSender {
             UploadOutcome::Accepted => self.tally.add(Outcome::Stored, location),
             UploadOutcome::Duplicate => self.tally.add(Outcome::Duplicate, location),
             UploadOutcome::Superseded => self.tally.add(Outcome::Superseded, location),
-            // Recognise zeolite's own messages. Other rejections are tallied verbatim.
-            UploadOutcome::Refused(text) if text == "blocked: deleted by its author" => {
+            UploadOutcome::Refused(text) if reports_deletion(text) => {
                 self.tally.add(Outcome::Deleted, location);
             }
             UploadOutcome::Refused(text) if text == "invalid: the event has expired" => {

@@ -18,7 +18,6 @@ mod quoting;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
 use std::io::{self, BufRead};
 
 use zeolite_proto::{Event, EventError, EventParser, Reason};
@@ -121,16 +120,13 @@ impl Scanner {
     }
 
     fn parse(&mut self, json: &[u8]) -> Result<Event, Reason> {
-        let text = match simdutf8::basic::from_utf8(json) {
-            Ok(text) => Cow::Borrowed(text),
-            Err(_) => encoding_rs::WINDOWS_1252.decode_without_bom_handling(json).0,
-        };
-        let parsed = self.parser.parse(&text);
+        let text = simdutf8::basic::from_utf8(json)
+            .map_err(|_| Reason::invalid("line is not UTF-8; convert the file with iconv"))?;
+        let parsed = self.parser.parse(text);
         let is_too_long = |json: &[u8]| json.len() > self.event_bytes_max;
         match parsed {
             // The size limit applies to the compact JSON, so indentation doesn't count.
             Ok(event) if !is_too_long(json) || !is_too_long(event.json()) => Ok(event),
-            Err(_) if matches!(text, Cow::Owned(_)) => Err(Reason::invalid("line is not UTF-8")),
             Err(error) if !is_too_long(json) => Err(reason(error)),
             _ => Err(self.too_long_reason()),
         }

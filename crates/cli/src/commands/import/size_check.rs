@@ -1,12 +1,11 @@
 //! Checks whether the local store will keep what was imported into it.
 
+use bytesize::ByteSize;
 use indicatif::HumanCount;
+use zeolite_relay::cli::control::{RelayStatus, RunningRelay};
+use zeolite_relay::cli::data_dir::open_to_read;
+use zeolite_relay::cli::retention::{Cause, Intake, SizeUsage, fitting_limit};
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::open_to_read;
-use zeolite_relay::service::control::{RelayStatus, RunningRelay};
-use zeolite_relay::upkeep::retention::Cause;
-use zeolite_relay::upkeep::retention::intake::Intake;
-use zeolite_relay::upkeep::retention::size_limit::{SizeUsage, fitting_limit, format_size};
 
 use crate::commands::eviction_notice::preview;
 
@@ -84,15 +83,10 @@ impl SizeCheck {
         let in_force = status.as_ref().and_then(|status| status.size_limit);
         let mut after = in_force.unwrap_or(measured);
         after.bytes_max = measured.bytes_max;
-        after.watermark = after.watermark.max(pending.floor.map(|floor| floor.0));
+        after.watermark = after.watermark.max(pending.watermark.map(|watermark| watermark.0));
         if pending.rules.iter().any(|share| share.events > 0) {
             // Events that are too old are removed first, and make space.
             after.used_bytes = after.used_bytes.min(after.bytes_max + pending.size.bytes);
-        }
-        if relay.is_some() && in_force.is_none() && after.watermark > before.watermark {
-            // Older releases don't report how much they evict, so use the upper bound.
-            after.evicted_bytes =
-                (before.used_bytes + intake.evictable_bytes).saturating_sub(after.used_bytes);
         }
         let Some(needed_bytes) = intake.needed_bytes(before, &after) else { return Ok(None) };
 
@@ -107,8 +101,8 @@ impl SizeCheck {
         Ok(Some(format!(
             "the import does not fit: the store needs {}, but store.events_bytes_max is {}, so the \
              relay {effect} events. To keep them, set {}{next_step}",
-            format_size(needed_bytes),
-            format_size(after.bytes_max),
+            ByteSize(needed_bytes),
+            ByteSize(after.bytes_max),
             fitting_limit(needed_bytes),
         )))
     }

@@ -1,10 +1,10 @@
 //! Counts import outcomes, and records the first few line numbers for each rejection reason.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use zeolite_proto::Outcome;
-use zeolite_relay::upkeep::retention::intake::Intake;
+use zeolite_relay::cli::retention::Intake;
 
 use super::entry_stats::{ArchiveEntry, EntryStats};
 
@@ -119,6 +119,11 @@ impl Tally {
         self.rejected.values().map(|rejected| rejected.count).sum()
     }
 
+    /// What to do about the rejected lines. `is_remote` means that another relay was the destination.
+    pub(crate) fn remedies(&self, is_remote: bool) -> BTreeSet<&'static str> {
+        self.rejected.keys().map(|reason| remedy(reason, is_remote)).collect()
+    }
+
     /// Formats the import summary. `names` holds the name of each input.
     pub(crate) fn summary(&self, names: &[String]) -> String {
         let mut lines = self.entries.summary(names);
@@ -144,6 +149,29 @@ impl Tally {
             lines.push(line);
         }
         lines.join("\n")
+    }
+}
+
+/// Goes by keywords, because the reason may be any relay's message.
+fn remedy(reason: &str, is_remote: bool) -> &'static str {
+    let has_any = |words: &[&str]| words.iter().any(|word| reason.contains(word));
+    let is_protected = has_any(&["protected"]) && !has_any(&["repost"]);
+    let is_over_limit = has_any(&["longer than", "more than", "too far", "too large"]);
+    let is_policy = has_any(&["blocked:", "restricted:", "auth-required:", "pow:"]);
+    if reason.starts_with("held back") {
+        "to send private kinds to a relay of your own, add --private"
+    } else if is_protected && is_remote {
+        "protected events (NIP-70) need their authors, or a local import on that relay"
+    } else if is_protected {
+        "to keep protected events (NIP-70) and show them to every reader, import again with --protected"
+    } else if is_remote && (is_over_limit || is_policy) {
+        "ask the relay's operator to allow these events, and import again"
+    } else if is_over_limit {
+        "to keep events that exceed a limit, raise it in [limits] and import again"
+    } else if is_policy {
+        "to keep blocked events, lift the ban or rule that is named above, and import again"
+    } else {
+        "correct the lines that are named above or export them anew, and import again"
     }
 }
 

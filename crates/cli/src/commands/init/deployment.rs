@@ -4,8 +4,8 @@ use std::env;
 use std::path::{self, Path, PathBuf};
 
 use anyhow::Context;
+use zeolite_relay::cli::control::RunningRelay;
 use zeolite_relay::config::{self, Config, Resolved};
-use zeolite_relay::service::control::RunningRelay;
 
 use super::size_limit;
 use crate::args::Settings;

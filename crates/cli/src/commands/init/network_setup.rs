@@ -1,22 +1,15 @@
-//! Chooses the relay's URL, listen addresses and trusted proxies, based on how clients reach it.
+//! Chooses the relay's URL, listen address and trusted proxies, based on how clients reach it.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::ensure;
 use zeolite_mirror::RelayAddress;
 use zeolite_policy::Network;
-use zeolite_relay::config::Config;
 
 use super::deployment::{Deployment, Installation};
 
 /// The source IP that a container sees for a reverse proxy on the Docker host.
 const DOCKER_GATEWAY: &str = "172.17.0.1";
-
-/// The port that the packaged `prometheus.yml` scrapes.
-const METRICS_PORT: u16 = 7448;
-
-/// Additional relays serve metrics at their port plus this offset, since adjacent ports may clash.
-const METRICS_PORT_OFFSET: u16 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Transport {
@@ -54,7 +47,6 @@ pub(super) struct NetworkSetup {
     pub address: RelayAddress,
     pub listen: SocketAddr,
     pub trusted_proxies: Vec<String>,
-    pub metrics_listen: SocketAddr,
 }
 
 impl NetworkSetup {
@@ -82,17 +74,8 @@ impl NetworkSetup {
         } else {
             choose_listen(transport, &address, deployment.old.listen)
         };
-        Ok(Self {
-            transport,
-            address,
-            listen,
-            trusted_proxies: choose_proxies(transport, deployment),
-            metrics_listen: deployment
-                .old
-                .metrics
-                .listen
-                .unwrap_or_else(|| choose_metrics(listen, deployment)),
-        })
+        let trusted_proxies = choose_proxies(transport, deployment);
+        Ok(Self { transport, address, listen, trusted_proxies })
     }
 
     /// Whether the public URL reaches `listen` directly, without a proxy or tunnel.
@@ -139,48 +122,5 @@ fn choose_proxies(transport: Transport, deployment: &Deployment) -> Vec<String> 
     match &given.clients.trusted_proxies[..] {
         [] => Vec::from_iter(default.map(str::to_owned)),
         proxies => proxies.iter().map(Network::to_string).collect(),
-    }
-}
-
-/// Picks a separate loopback address for metrics. The main port serves them to local and private
-/// IPs, which includes all clients on Tor, on a LAN, or behind a proxy that hides client IPs.
-fn choose_metrics(listen: SocketAddr, deployment: &Deployment) -> SocketAddr {
-    let is_first_relay = listen.port() == Config::default().listen.port()
-        || (deployment.installation == Installation::Service
-            && !deployment.overrides.is_given("listen"));
-    let is_free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    (Ipv4Addr::LOCALHOST, metrics_port(listen.port(), is_first_relay, is_free)).into()
-}
-
-fn metrics_port(listen: u16, is_first_relay: bool, is_free: impl Fn(u16) -> bool) -> u16 {
-    // If the relay uses an ephemeral port, use one for metrics too.
-    if listen == 0 {
-        return 0;
-    }
-    let usual = is_first_relay.then_some(METRICS_PORT);
-    let nearby = listen.checked_add(METRICS_PORT_OFFSET);
-    let nearby = nearby.unwrap_or_else(|| listen - METRICS_PORT_OFFSET);
-    let mut ports = usual.into_iter().chain(nearby..=u16::MAX);
-    ports.find(|port| *port != listen && is_free(*port)).unwrap_or(nearby)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metrics_port_is_default_for_first_relay_and_offset_otherwise() {
-        for (listen, is_first_relay, taken, expected) in [
-            (7447, true, 0, 7448),
-            (0, false, 0, 0),
-            (80, true, 0, 7448),
-            (7447, true, 7448, 8447),
-            (7448, true, 0, 8448),
-            (8000, false, 0, 9000),
-            (8000, false, 9000, 9001),
-            (65_000, false, 0, 64_000),
-        ] {
-            assert_eq!(metrics_port(listen, is_first_relay, |port| port != taken), expected);
-        }
     }
 }

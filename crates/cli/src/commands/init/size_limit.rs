@@ -7,10 +7,11 @@ use zeolite_store::{DATA_FILE, free_on_disk, usable_map_bytes};
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 
-/// The limit is 1/N of the available space, so that `backup --keep` can keep two copies of a full store
-/// on the same disk. The file can reach 1.25 times the limit, so the store, two copies and the one being
-/// written take five times the limit. The last sixth is for headroom and the search index.
-const DISK_SHARE_DIVISOR: u64 = 6;
+/// The limit is 1/N of the available space, so that `backup --keep` can keep the seven copies of
+/// `zeolite-backup.service` on the same disk. The file can reach 1.25 times the limit, so the store, seven
+/// copies and the one being written take 11.25 times the limit. The rest is for headroom and the search
+/// index.
+const DISK_SHARE_DIVISOR: u64 = 13;
 
 /// Free space to assume if the file system doesn't report it.
 const ASSUMED_FREE_BYTES: u64 = 2 * GIB;
@@ -27,7 +28,7 @@ pub(super) fn for_store(db: &Path, map_bytes: usize) -> String {
 fn choose_limit(free_bytes: u64, stored_bytes: u64, map_bytes: u64) -> String {
     let share = (free_bytes.saturating_add(stored_bytes) / DISK_SHARE_DIVISOR).min(map_bytes / 2);
     let least = (stored_bytes + stored_bytes / 4).max(MIB);
-    let (unit, name) = if share >= 10 * GIB { (GIB, "GiB") } else { (MIB, "MiB") };
+    let (unit, name) = if share.max(least) >= 10 * GIB { (GIB, "GiB") } else { (MIB, "MiB") };
     format!("{} {name}", (share / unit).max(least.div_ceil(unit)).min(map_bytes / unit))
 }
 
@@ -36,12 +37,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limit_is_a_sixth_of_available_space_but_above_store_size() {
+    fn limit_is_a_thirteenth_of_available_space_but_above_store_size() {
         for (free, stored, expected) in [
             (0, 0, "1 MiB"),
-            (3 * GIB, 0, "512 MiB"),
-            (81 * GIB, 0, "13 GiB"),
-            (70 * GIB, 10 * GIB, "13 GiB"),
+            (13 * GIB / 2, 0, "512 MiB"),
+            (175 * GIB, 0, "13 GiB"),
+            (160 * GIB, 10 * GIB, "13 GiB"),
             (20 * GIB, 60 * GIB, "75 GiB"),
             (u64::MAX, 0, "512 GiB"),
         ] {

@@ -21,6 +21,10 @@ connection_queries_per_s = 200
 connection_bytes_per_s = "1 MB"
 "#;
 
+const HIDDEN_ACTIVITY: &str = r#"# Keep the web UI from showing visitors when you are online. This also hides its newest notes.
+show_activity = false
+"#;
+
 const EVICTABLE_LISTS: &str = r#"
 # Count other people's profiles and lists toward the size limit. They are evicted after their
 # author's last event. Without this rule they are kept forever, and can fill the disk.
@@ -49,8 +53,9 @@ pub(super) fn render(answers: &Answers, deployment: &Deployment) -> String {
     let listen = Value::from(answers.route.listen.to_string());
     let name = Value::from(answers.name.as_str());
     let url = Value::from(answers.route.address.url());
+    let activity = if answers.purpose == RelayPurpose::Personal { HIDDEN_ACTIVITY } else { "" };
     let clients = clients_section(&answers.route);
-    let metrics = metrics_section(&answers.route);
+    let metrics = metrics_section(deployment);
     format!(
         r#"# {title}
 # `zeolite-relay config --example` explains every setting.
@@ -69,7 +74,7 @@ name = {name}
 contact = {owner}
 # The relay's public URL, used for authentication (NIP-42) and in invite links.
 urls = [{url}]
-
+{activity}
 [admin]
 # Administrators. They can ban and invite people, including from the admin UI.
 pubkeys = [{owner}]
@@ -97,12 +102,12 @@ trusted_proxies = {proxies}
     )
 }
 
-fn metrics_section(route: &NetworkSetup) -> String {
-    let listen = route.metrics_listen;
+/// Renders `[metrics]` only to keep an address that the operator has chosen.
+fn metrics_section(deployment: &Deployment) -> String {
+    let Some(listen) = deployment.old.metrics.listen else { return String::new() };
     format!(
         r#"[metrics]
-# Serve /metrics on a separate port, because it would show clients when private events arrive.
-# Point Prometheus here. Each relay on a machine needs its own port.
+# Point Prometheus here. Keep this address private: the metrics show when private messages arrive.
 listen = "{listen}"
 
 "#
@@ -117,7 +122,7 @@ fn store_section(purpose: RelayPurpose, deployment: &Deployment, owner: &Value) 
         r#"[store]
 # Size limit: above it, the oldest events are evicted. If it is not set, all events are kept.
 # This value leaves space on your disk for the search index and daily backups (docs/backup.md).
-# If your backups go to another disk, you can triple it.
+# If your backups go to another disk, you can raise it sixfold.
 # Before you set or lower it on a running relay, preview the effect with `retention --dry-run`.
 {comment_sign}events_bytes_max = {size_limit}
 

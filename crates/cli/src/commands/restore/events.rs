@@ -7,7 +7,7 @@ use std::path::Path;
 
 use zeolite_policy::Moderation;
 use zeolite_proto::{EventRef, Timestamp};
-use zeolite_relay::system::clock::now;
+use zeolite_relay::cli::clock::now;
 use zeolite_store::{
     ArchivePart, DATA_FILE, MergeReport, Removal, RepairSource, Store, Writer, inherit_owner,
 };

@@ -1,5 +1,6 @@
 //! Finds, opens and verifies the backup to restore. Nothing here modifies it.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -8,14 +9,15 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use indicatif::HumanDuration;
 use jiff::Timestamp;
+use zeolite_relay::cli::data_dir::is_unfinished_copy;
+use zeolite_relay::cli::identity::at_named_path;
+use zeolite_relay::cli::permissions;
+use zeolite_relay::cli::restore::{LABEL_BYTES_MAX, LABEL_FILE, Lineage, is_unused};
 use zeolite_relay::config::Config;
-use zeolite_relay::data_dir::is_unfinished_copy;
-use zeolite_relay::system::identity::at_named_path;
-use zeolite_relay::system::permissions;
 use zeolite_store::{DATA_FILE, RepairSource};
 
 use crate::commands::backup::catalog::{self, Copy};
-use crate::commands::backup::label;
+use crate::commands::backup::label::{self, printable};
 use crate::commands::repair::explain_error;
 use crate::commands::{check, in_use, terminal};
 
@@ -75,7 +77,7 @@ impl Backup {
 
     pub(super) fn describe_age(&self) -> String {
         let Some(made_at) = self.copy.made_at else {
-            return format!("The backup's age is unknown, because it has no {}.", label::FILE);
+            return format!("The backup's age is unknown, because it has no {LABEL_FILE}.");
         };
         let age = match label::now_ms().checked_sub(made_at) {
             Some(age_ms) => format!("{} ago", HumanDuration(Duration::from_millis(age_ms))),
@@ -95,14 +97,21 @@ impl Backup {
 
 fn ensure_complete(copy: &Copy) -> anyhow::Result<()> {
     let Copy { path, missing, .. } = copy;
-    let named = missing[..missing.len().min(NAMED_FILES_MAX)].join(", ");
+    ensure!(
+        !label::is_too_large(path),
+        "the backup {} has a {LABEL_FILE} that exceeds the limit of {} MiB. Name another backup. If \
+         there is none, rename it and remove that file from it",
+        path.display(),
+        LABEL_BYTES_MAX >> 20
+    );
+    let named = printable(&missing[..missing.len().min(NAMED_FILES_MAX)].join(", "));
     let more = if missing.len() > NAMED_FILES_MAX { " and more" } else { "" };
     ensure!(
         missing.is_empty(),
         "the backup {} is incomplete; missing or cut short: {named}{more}. Transfer it again, or name \
-         another backup. If there is none, rename it and remove any {} from it to restore what is left",
-        path.display(),
-        label::FILE
+         another backup. If there is none, rename it and remove any {LABEL_FILE} from it to restore what \
+         is left",
+        path.display()
     );
     Ok(())
 }
@@ -121,25 +130,53 @@ fn find(named: &Path) -> anyhow::Result<PathBuf> {
     if catalog::is_copy(named) {
         return Ok(named.into());
     }
-    let copies = catalog::list(named).with_context(|| format!("cannot read {name}"))?;
+    let mut copies = catalog::list(named).with_context(|| format!("cannot read {name}"))?;
     copies.iter().try_for_each(|copy| ensure_accessible(&copy.path))?;
     ensure!(
         !copies.is_empty(),
         "{name} is not a backup: it has neither a {DATA_FILE} nor any copies. Name a directory that \
          `backup` wrote to"
     );
+    drop_unused_stores(&mut copies);
     // A date in the future is wrong, so it cannot decide between logs of the same length.
-    let is_future = |copy: &Copy| copy.made_at > Some(label::now_ms());
+    let now = label::now_ms();
+    let is_future = |copy: &Copy| copy.made_at > Some(now);
     let is_newer = |copy: &Copy, other: &Copy| {
         let is_doubtful = is_future(copy) && !is_future(other) && copy.last_seq == other.last_seq;
         copy.supersedes(other) && !is_doubtful
     };
-    let is_newest =
-        |copy: &&Copy| copies.iter().all(|other| other.path == copy.path || is_newer(copy, other));
-    if let Some(newest) = copies.iter().rfind(is_newest) {
-        return Ok(newest.path.clone());
+    // If any copy supersedes all others, this finds it.
+    let newest = copies.iter().reduce(|best, copy| if is_newer(copy, best) { copy } else { best });
+    let newest = newest.context("there is no copy")?;
+    let lineage = catalog::with_known_ancestors(newest.lineage.clone(), &copies);
+    let others = || copies.iter().filter(|other| other.path != newest.path);
+    let why = if BTreeSet::from_iter(copies.iter().flat_map(|it| &it.store)).len() > 1 {
+        "holds copies of several stores"
+    } else if others().all(|it| is_newer(newest, it)) {
+        if others().all(|it| it.is_part_of(lineage.as_ref()) || it.last_seq.is_none()) {
+            return Ok(newest.path.clone());
+        }
+        "holds copies of stores that have gone their own ways since a restore"
+    } else if copies.last().is_some_and(|latest| !latest.is_whole()) {
+        "ends with a copy that is incomplete or corrupt"
+    } else {
+        "has no copy that is the newest by both its date and its events"
+    };
+    let lines = String::from_iter(copies.iter().rev().map(describe_copy));
+    bail!("{name} {why}, so name the one to restore:{lines}")
+}
+
+/// Drops the copies of stores that never held anything, such as the one that a relay creates after its
+/// own was lost, unless there are no others.
+fn drop_unused_stores(copies: &mut Vec<Copy>) {
+    let is_used = |copy: &&Copy| !copy.is_whole() || !is_unused(&copy.path, copy.last_seq);
+    if copies.iter().all(|copy| copy.store == copies[0].store) {
+        return;
     }
-    bail!("{}", describe_choice(named, &copies))
+    let used = BTreeSet::from_iter(copies.iter().filter(is_used).map(|copy| copy.store.clone()));
+    if !used.is_empty() {
+        copies.retain(|copy| used.contains(&copy.store));
+    }
 }
 
 /// Fails with advice if `dir` or its data file belongs to another user.
@@ -153,32 +190,21 @@ fn ensure_accessible(dir: &Path) -> anyhow::Result<()> {
     }
 }
 
-/// Explains why none of the `copies` is the newest, and lists them, latest first.
-fn describe_choice(dir: &Path, copies: &[Copy]) -> String {
-    let mut stores: Vec<&String> = Vec::new();
-    let mut lines = String::new();
-    for copy in copies.iter().rev() {
-        let events = copy.events.map_or("unknown".to_owned(), |events| events.to_string());
-        let mut facts = vec![copy.made_at.map_or("no date".to_owned(), date)];
-        if let Some(store) = &copy.store {
-            stores.extend((!stores.contains(&store)).then_some(store));
-            facts.push(format!("store {}", store.chars().take(8).collect::<String>()));
-        }
-        facts.extend(copy.label.iter().flat_map(|label| label.urls.first().cloned()));
-        facts.extend((!copy.is_whole()).then(|| "incomplete or corrupt".to_owned()));
-        lines += &format!("\n  {} (events: {events}) {}", copy.path.display(), facts.join(", "));
+/// One line of the list from which the operator chooses.
+fn describe_copy(copy: &Copy) -> String {
+    let events = copy.events.map_or("unknown".to_owned(), |events| events.to_string());
+    let mut facts = vec![copy.made_at.map_or("no date".to_owned(), date)];
+    facts.extend(copy.store.iter().map(|store| format!("store {store:.8}")));
+    if let Some(branch) = copy.lineage.as_ref().and_then(Lineage::branch) {
+        facts.push(format!("branch {:08x}", branch >> 32));
     }
-    let why = if stores.len() > 1 {
-        "holds copies of several stores"
-    } else if copies.last().is_some_and(|latest| !latest.is_whole()) {
-        "ends with a copy that is incomplete or corrupt"
-    } else {
-        "has no copy that is the newest by both its date and its events"
-    };
-    format!("{} {why}, so name the one to restore:{lines}", dir.display())
+    facts.extend(copy.label.iter().flat_map(|label| label.urls.first().cloned()));
+    facts.extend((!copy.is_whole()).then(|| "incomplete or corrupt".to_owned()));
+    let (path, facts) = (printable(&copy.path.to_string_lossy()), printable(&facts.join(", ")));
+    format!("\n  {path} (events: {events}) {facts}")
 }
 
-fn date(unix_ms: u64) -> String {
+pub(super) fn date(unix_ms: u64) -> String {
     let time = Timestamp::from_millisecond(unix_ms.cast_signed()).unwrap_or(Timestamp::MAX);
     time.strftime("%Y-%m-%d at %H:%M UTC").to_string()
 }

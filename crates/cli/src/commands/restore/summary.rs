@@ -3,6 +3,8 @@
 use zeolite_policy::Moderation;
 use zeolite_store::{MergeReport, RepairReport};
 
+use super::source::date;
+use crate::commands::backup::label::printable;
 use crate::commands::terminal;
 
 /// Which store the restored one was built from.
@@ -93,4 +95,18 @@ pub(super) fn describe_members(restored: &Moderation, backup: Option<&Moderation
         ));
     }
     lines
+}
+
+/// Lists the invitations that the restore has closed, given as codes and creation times.
+pub(super) fn describe_closed_invitations(closed: &[(String, u64)]) -> Option<String> {
+    let line = |(code, at_ms): &(String, u64)| {
+        format!("\n  {}, created on {}", printable(code), date(*at_ms))
+    };
+    (!closed.is_empty()).then(|| {
+        format!(
+            "These open invitations are now closed, because they may have been used or revoked since \
+             the backup. Create new ones with `invite`:{}",
+            String::from_iter(closed.iter().map(line))
+        )
+    })
 }

@@ -4,8 +4,10 @@
 //! *thread* exits, and waiting for EOF on stdin fails if stdin is `/dev/null`.
 
 use std::os::unix::process::parent_id;
-use std::{fs, io, iter};
+use std::{io, iter};
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 /// This process's ancestors at startup.
@@ -35,8 +37,7 @@ impl Ancestors {
 
 /// Returns the parent's PID, or `None` at the top of the process tree or without `/proc`.
 fn parent_of(id: u32) -> Option<u32> {
-    let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
-    status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
+    Stat::from_file(format!("/proc/{id}/stat")).ok()?.ppid.try_into().ok()
 }
 
 /// Whether standard output is a pipe or a socket that has lost its reader.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use tokio_util::sync::CancellationToken;
-use zeolite_relay::config::{Config, ExtraSettings};
+use zeolite_relay::config::Config;
 
 use crate::args::ImportArgs;
 use crate::commands::{Exit, import};
@@ -15,7 +15,6 @@ const PRIVATE_FILE_ADVICE: &str = "copy it to another name, and give that to --s
 pub(super) fn fill(
     files: &[PathBuf],
     config: &Config,
-    extra: &ExtraSettings,
     stop: &CancellationToken,
 ) -> anyhow::Result<()> {
     if files.is_empty() {
@@ -37,7 +36,7 @@ pub(super) fn fill(
     // Retention is for the relay to apply, and is no reason not to start it.
     config.store.events_bytes_max = None;
     config.retention.clear();
-    let exit = import::run_until(&args, &config, extra, PRIVATE_FILE_ADVICE, |_| Ok(stop.clone()))
+    let exit = import::run_until(&args, &config, PRIVATE_FILE_ADVICE, |_| Ok(stop.clone()))
         .context("the relay did not start; --seed needs a readable file of events")?;
     match exit {
         Exit::Done => {}
@@ -60,14 +59,14 @@ fn index_for_search(config: &Config, stop: &CancellationToken) -> anyhow::Result
     use std::sync::Arc;
     use std::time::Duration;
 
-    use zeolite_relay::data_dir;
-    use zeolite_relay::system::clock::now;
+    use zeolite_relay::cli::clock::now;
+    use zeolite_relay::cli::data_dir;
     use zeolite_search::{IndexOpener, SearchKinds};
 
     let (store, ..) = data_dir::open(&config.db, data_dir::store_options(config))?;
     let kinds = SearchKinds::new(config.search.kinds.iter().copied(), config.private_kinds());
     let time_max = Duration::from_millis(config.search.time_ms_max);
-    let opener = IndexOpener::new(zeolite_relay::system::default_pool_size());
+    let opener = IndexOpener::new(zeolite_relay::cli::system::default_pool_size());
     let (_, mut indexer) = opener.open(&store, Arc::new(kinds), time_max);
     let mut has_more = true;
     while has_more && !stop.is_cancelled() {

@@ -4,7 +4,7 @@ use clap::Command;
 
 /// Each heading with the ids of its flags, in the order in which they are shown.
 const FLAG_GROUPS: [(&str, &[&str]); 10] = [
-    ("Source and destination", &["from", "db", "into", "dir"]),
+    ("Source and destination", &["from", "db", "into", "dir", "private"]),
     ("Running", &["once", "dry_run", "live_only", "full", "config", "set"]),
     ("Selecting events", &["filter", "filters", "since", "until", "vanish"]),
     (

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use procfs_core::FromRead;
+use procfs_core::process::Status;
 use serde_json::{Value, json};
 use zeolite_mirror::{
     Collection, Counts, Finding, PersonReport, Progress, UpstreamReport, UpstreamState,
@@ -67,6 +69,7 @@ pub(super) fn summary(outcome: &RunOutcome, seconds: f64) -> Value {
             report["bytes_sent"] = Value::Null;
         }
     }
+    report["held_back"] = mirrors.iter().map(MirrorOutcome::held_back).sum::<u64>().into();
     if has_several {
         report["mirrors"] = mirrors.iter().map(mirror_summary).collect();
     }
@@ -85,6 +88,7 @@ fn mirror_summary(mirror: &MirrorOutcome) -> Value {
         add_collection(&mut report, collection);
         add_summary_fields(&mut report, collection);
     }
+    report["held_back"] = mirror.held_back().into();
     report
 }
 
@@ -190,8 +194,5 @@ fn finding(finding: &Finding) -> Value {
 
 /// Peak resident memory of this process, or `None` without Linux's `/proc`.
 fn rss_bytes_max() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let text = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    let kib: u64 = text.trim().strip_suffix(" kB")?.trim().parse().ok()?;
-    Some(kib << 10)
+    Some(Status::from_file("/proc/self/status").ok()?.vmhwm? << 10)
 }

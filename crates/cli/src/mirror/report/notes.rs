@@ -15,18 +15,19 @@ const URGENT_PEOPLE_CAUSES: &[Cause] = &[
     Cause::ShrunkList,
     Cause::HeldBack,
     Cause::UncheckedVersions,
+    Cause::MaybeWithdrawn,
     Cause::MembersOnly,
     Cause::NothingShown,
     Cause::InboxUnread,
     Cause::BlockListUnread,
     Cause::RefusedHere,
     Cause::NoDeletions,
-    Cause::Protected,
     Cause::PublicOnly,
 ];
 
 /// The notes that explain why requested events do not arrive. A healthy mirror has none.
 const URGENT_RELAY_CAUSES: &[Cause] = &[
+    Cause::PrivateHeldBack,
     Cause::RefusedThere,
     Cause::TooLarge,
     Cause::RefusedHere,

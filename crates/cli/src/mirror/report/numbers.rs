@@ -40,13 +40,15 @@ pub(super) fn totals(mirrors: &[MirrorOutcome]) -> String {
     let is_down = mirrors.iter().any(|it| it.settings.dir.is_down());
     let is_up = mirrors.iter().any(|it| it.settings.dir.is_up() || it.settings.restore);
     let only_restores = mirrors.iter().all(|it| it.settings.restore);
-    let parts: [(&str, bool, fn(&MirrorOutcome) -> u64); 6] = [
+    let holds_back = mirrors.iter().any(|it| it.private_held_back() > 0);
+    let parts: [(&str, bool, fn(&MirrorOutcome) -> u64); 7] = [
         ("to download", is_dry && is_down && !only_restores, |it| it.summary.counts.need),
         ("to upload", is_dry && is_up, to_upload),
         ("downloaded", !is_dry && is_down, |it| it.summary.counts.stored),
         ("uploaded", !is_dry && is_up, |it| it.summary.counts.accepted),
         ("rejected", !is_dry, |it| rejected(&it.summary.counts, it.findings())),
         ("unavailable", !is_dry, unavailable),
+        ("held back", holds_back, MirrorOutcome::private_held_back),
     ];
     let shown = parts.into_iter().filter(|(_, is_shown, _)| *is_shown);
     let sums =

@@ -138,6 +138,10 @@ fn headline(mirrors: &[MirrorOutcome]) -> String {
     if let count @ 1.. = rejected.sum::<u64>() {
         gaps.push(count_with_noun(count, "event was rejected", "events were rejected"));
     }
+    if let count @ 1.. = mirrors.iter().map(MirrorOutcome::private_held_back).sum::<u64>() {
+        let events = count_with_noun(count, "private event was", "private events were");
+        gaps.push(format!("{events} held back"));
+    }
     if gaps.is_empty() {
         "converged".into()
     } else {

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 
-use zeolite_relay::system::identity::at_named_path;
+use zeolite_relay::cli::identity::at_named_path;
 
 pub(super) use self::zip_entries::visit_zip;
 use super::user_error;

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
-use zeolite_relay::system::identity::{at_named_path, open_named};
+use zeolite_relay::cli::identity::{at_named_path, open_named};
 
 use super::format::directory_error;
 use super::{Reader, STDIN};

@@ -19,6 +19,7 @@ const EMPTY_TAR_BYTES: usize = 20 * HEAD_BYTES;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Format {
     Text,
+    /// UTF-16 with a byte order mark.
     Utf16(&'static Encoding),
     Compressed(Compression),
     Zip,
@@ -39,8 +40,8 @@ pub(super) enum Compression {
 const LMDB_ADVICE: &str = "is an LMDB database; export it with the relay that wrote it, and import that: \
                     `strfry export`, or `zeolite-relay export --db DIRECTORY`";
 
-const UTF_32_ADVICE: &str =
-    "is UTF-32; convert it: `iconv -f UTF-32 -t UTF-8 FILE | zeolite-relay import`";
+const ENCODING_ADVICE: &str = "is UTF-32, or UTF-16 without a byte order mark; convert it to UTF-8: \
+    `iconv -f ENCODING -t UTF-8 FILE | zeolite-relay import`";
 
 /// Unsupported formats, as (offset, magic bytes, advice). Databases must be detected, because
 /// scanning their raw pages for JSON would silently import only some of their events.
@@ -102,8 +103,8 @@ const UNSUPPORTED_FORMATS: &[(usize, &[u8], &str)] = &[
         b"-----BEGIN PGP MESSAGE",
         "is encrypted; decrypt it: `gpg -d FILE | zeolite-relay import`",
     ),
-    (0, b"\xff\xfe\0\0", UTF_32_ADVICE),
-    (0, b"\0\0\xfe\xff", UTF_32_ADVICE),
+    (0, b"\xff\xfe\0\0", ENCODING_ADVICE),
+    (0, b"\0\0\xfe\xff", ENCODING_ADVICE),
     (
         0,
         b"version https://git-lfs.",
@@ -143,8 +144,11 @@ impl Format {
             [b'B', b'Z', b'h', b'1'..=b'9', ..] => Self::Compressed(Compression::Bzip2),
             [0x04, 0x22, 0x4d, 0x18, ..] => Self::Compressed(Compression::Lz4),
             [b'P', b'K', 3, 4, ..] | [b'P', b'K', 5, 6, ..] => Self::Zip,
-            [0xff, 0xfe, ..] | [1..=0x7f, 0, 1..=0x7f, 0, ..] => Self::Utf16(UTF_16LE),
-            [0xfe, 0xff, ..] | [0, 1..=0x7f, 0, 1..=0x7f, ..] => Self::Utf16(UTF_16BE),
+            [0xff, 0xfe, ..] => Self::Utf16(UTF_16LE),
+            [0xfe, 0xff, ..] => Self::Utf16(UTF_16BE),
+            [b'{' | b'[', 0, ..] | [0, b'{' | b'[', ..] | [0, 0, 0, b'{' | b'[', ..] => {
+                Self::Unsupported(ENCODING_ADVICE)
+            }
             _ => Self::Text,
         }
     }
@@ -178,7 +182,7 @@ pub(super) fn advice_without_events(head: &[u8]) -> &'static str {
     let text = String::from_utf8_lossy(&head[..head.len().min(HEAD_BYTES)]).to_lowercase();
     let has = |word: &str| text.contains(word);
     if has("\0") {
-        "it is a binary file of an unknown format; `file FILE` may identify it"
+        "it is a binary file, or text in another encoding than UTF-8; `file FILE` may identify it"
     } else if has("<!doctype html") || has("<html") {
         "it is an HTML page; download the raw file instead, for example with `curl -L -o FILE URL`"
     } else if has("\x1b[") {

@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::Path;
 
-use zeolite_relay::system::identity::at_named_path;
+use zeolite_relay::cli::identity::at_named_path;
 
 /// The files in a haven backup. Private ones come with the reason to show for skipping them.
 const HAVEN_FILES: [(&str, Option<&str>); 5] = [

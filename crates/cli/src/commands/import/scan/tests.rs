@@ -303,10 +303,9 @@ fn errors_with_same_cause_have_same_message() {
 }
 
 #[test]
-fn windows_1252_is_accepted_only_if_event_id_matches() {
-    let note = Factory::unsigned(1).note(0, 1, "café €");
-    let text = note.to_string();
-    assert_eq!(scan(encoding_rs::WINDOWS_1252.encode(&text).0).ids, [id_of(&note)]);
-    let rejected = scan(encoding_rs::ISO_8859_15.encode(&text).0).rejected;
-    assert_eq!(rejected, [(1, "invalid: line is not UTF-8".to_owned())]);
+fn line_in_another_encoding_is_rejected() {
+    let mut line = Factory::unsigned(1).note(0, 1, "caf?").to_string().into_bytes();
+    *line.iter_mut().find(|byte| **byte == b'?').unwrap() = 0xe9;
+    let reason = "invalid: line is not UTF-8; convert the file with iconv";
+    assert_eq!(scan(line).rejected, [(1, reason.to_owned())]);
 }
