@@ -3,9 +3,10 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 39] = [
+const REGRESSION_SEEDS: [u64; 49] = [
     40,
     39_555_266,
+    200_550_122,
     567_281_215,
     700_513_972,
     736_265_638,
@@ -13,6 +14,7 @@ const REGRESSION_SEEDS: [u64; 39] = [
     798_705_068,
     1_181_447_536,
     1_373_832_536,
+    1_678_235_070,
     1_776_947_667,
     1_974_966_531,
     2_013_302_126,
@@ -20,12 +22,18 @@ const REGRESSION_SEEDS: [u64; 39] = [
     2_140_472_891,
     2_216_703_539,
     2_255_379_708,
+    2_264_300_531,
+    2_334_878_841,
     2_338_456_931,
     2_471_626_938,
     2_583_945_868,
+    2_809_689_863,
     2_933_933_660,
     3_451_681_908,
+    3_474_465_535,
     3_633_725_777,
+    3_635_063_191,
+    3_741_058_123,
     3_789_544_262,
     3_881_284_578,
     3_892_627_082,
@@ -34,6 +42,7 @@ const REGRESSION_SEEDS: [u64; 39] = [
     4_823_235_003,
     5_148_408_004,
     5_157_182_127,
+    5_308_786_135,
     5_677_420_192,
     5_722_320_447,
     5_928_533_965,
@@ -43,6 +52,7 @@ const REGRESSION_SEEDS: [u64; 39] = [
     7_543_449_090,
     8_489_266_152,
     8_584_982_977,
+    11_052_358_025,
 ];
 
 fn seeds() -> impl Iterator<Item = u64> {
@@ -77,4 +87,10 @@ fn documented_guarantees_hold_with_configs_from_init() {
 #[test]
 fn eviction_protects_events_of_regular_users() {
     simulate((0..scaled(7).max(7)).map(|nth| (1 << 32) + 2 * nth + 1));
+}
+
+/// Five consecutive seeds cover the five scenarios.
+#[test]
+fn floods_are_rejected_but_growth_and_catch_ups_are_not() {
+    simulate((0..scaled(5).max(5)).map(|nth| (1 << 33) + 2 * nth + 1));
 }

@@ -131,7 +131,7 @@ fn invite(dir: &TestDir, factory: &mut Factory) {
 fn save_sync_state(dir: &TestDir, mirror: &str) {
     dir.ok("import sent.ndjson --db upstream");
     let upstream = dir.serve("upstream");
-    for flags in ["--mode req", "--mode negentropy --dir both"] {
+    for flags in ["--mode req", "--mode negentropy --dir both --private"] {
         let line = format!("--from {} --db store --once {flags}", upstream.url);
         let output = CommandOutput::of(&mut dir.command_of(mirror, &line));
         assert_eq!(output.code, 0, "{line}: {output:?}");

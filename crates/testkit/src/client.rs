@@ -274,6 +274,24 @@ impl RelayEndpoint {
         serde_json::from_str(body).expect("the document is JSON")
     }
 
+    /// The address that serves the metrics. A relay's 404 names it; a mirror serves them itself.
+    #[track_caller]
+    pub fn monitor(&self) -> Self {
+        let response = self.get("/metrics", "");
+        if response.starts_with("HTTP/1.1 200") {
+            return self.clone();
+        }
+        let url = response.split_once("http://").and_then(|(_, url)| url.split_once('/'));
+        let addr = url.and_then(|(addr, _)| addr.parse().ok());
+        Self::new(addr.unwrap_or_else(|| panic!("no metrics address in: {response}")))
+    }
+
+    /// The raw response to `/metrics`, from the address that serves it.
+    #[track_caller]
+    pub fn metrics(&self) -> String {
+        self.monitor().get("/metrics", "")
+    }
+
     /// The value of a series of `/metrics`, which must exist.
     #[track_caller]
     pub fn metric(&self, series: &str) -> u64 {
@@ -281,7 +299,7 @@ impl RelayEndpoint {
     }
 
     pub fn find_metric(&self, series: &str) -> Option<u64> {
-        let page = self.get("/metrics", "");
+        let page = self.metrics();
         let mut values =
             page.lines().filter_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
         values.next().map(|value| value.parse::<f64>().expect("a series has a number") as u64)

@@ -22,7 +22,7 @@
 //! | actor | possible steps |
 //! |---|---|
 //! | clients | publish, replace, delete and vanish; send floods, expiring events and duplicates; hoard memory |
-//! | the operator | imports events, deletes by filter or IP address, bans, changes the members, reloads with different limits, upgrades, restarts, or loses the configuration; runs `backup --keep`, `compact --in-place` and `repair --in-place`; restores a backup over an intact, corrupt, missing or fresh store; in two final rounds, moves to a new machine through an off-site directory, cuts a transfer short, and names another relay's backup |
+//! | the operator | imports events, deletes by filter or IP address, bans, changes the members, reloads with different limits, upgrades, restarts, or loses the configuration; runs `backup --keep`, `compact --in-place` and `repair --in-place`; restores a backup over an intact, corrupt, missing or fresh store; in two final rounds, moves to a new machine through an off-site directory, cuts a transfer short, and names another relay's backup; in a last round, syncs another relay into the running one, through a reload, an upgrade, a start, or a kill of either side |
 //! | the environment | advances the clock by up to 200 days, adds old events to the upstream, kills relays and commands, fills the disk, corrupts an event, or crashes the plugin |
 //!
 //! Ordinary settings are given small values, so that even a small store compacts its index and hits
@@ -33,8 +33,8 @@
 //! After each round, the faults are cleared and the relays are given as long to recover as the
 //! documentation promises. Each store is then compared with a model:
 //!
-//! 1. Every acknowledged event is present, unless a retention rule removes it. A full store may
-//!    evict in any order, but must keep at least half of its limit. Events that their author
+//! 1. Every acknowledged event is present, unless a retention rule removes it. A full store must
+//!    evict the oldest first, and keep at least half of its limit. Events that their author
 //!    removed stay removed.
 //! 2. `REQ`, `COUNT`, search and NIP-77 return the same results as the oracle, for an
 //!    unauthenticated client, a non-member, a member and a privileged key.
@@ -42,7 +42,7 @@
 //!    fill a tenth of it. The database file stays in proportion to the stored events, and client
 //!    memory to its limit.
 //! 4. Mirrors, collectors and nodes have copied everything that they should have, and every
-//!    rejection is justified.
+//!    rejection is justified. Without `private`, no upload has sent what an anonymous client may not read.
 //! 5. `/health`, `status` and exit codes are consistent with what clients observe.
 //! 6. At the end, a request takes at most three times as many steps (`zeolite_query_steps_total`)
 //!    as it does in a fresh store with the same events. Counts below 16 are rounded up to 16.
@@ -69,6 +69,7 @@ mod events;
 mod machine;
 mod model;
 mod relay;
+mod removals;
 mod scenario;
 mod setup;
 mod steps;
@@ -85,6 +86,7 @@ use self::authors::Authors;
 use self::events::EventIndex;
 use self::machine::{Binaries, Machine};
 use self::relay::{Relay, Role};
+use self::removals::RemovalStory;
 use self::scenario::Scenario;
 use self::setup::{Limits, Setup};
 use self::steps::{Backup, Step};
@@ -93,6 +95,9 @@ use crate::TestRng;
 const HOUR: u64 = 3_600;
 const DAY: u64 = 24 * HOUR;
 const PRIVATE_KINDS: [u64; 2] = [4, 1059];
+
+/// Every seed that is a multiple of this also runs the story in `removals`.
+const REMOVAL_SEED_STEP: u64 = 5;
 
 /// How many lines from the end of each relay's log are printed on failure.
 const LOG_LINES_PRINTED: usize = 12;
@@ -110,10 +115,14 @@ impl Lives {
         Self(Binaries::build(program))
     }
 
-    /// A random seed. Every third one is in the range that selects the bystander scenarios.
+    /// A random seed. A third select the bystander scenarios, and a sixth the rationing scenarios.
     pub fn new_seed(nth: u64) -> u64 {
-        crate::new_seed(nth)
-            + if nth.is_multiple_of(3) { scenario::FIRST_BYSTANDER_SEED } else { 0 }
+        let first = match nth % 6 {
+            0 | 3 => scenario::FIRST_BYSTANDER_SEED,
+            1 => scenario::FIRST_RATIONING_SEED,
+            _ => 0,
+        };
+        first + crate::new_seed(nth)
     }
 
     /// Runs one simulation per seed, and returns the seeds that failed. A failing run prints its
@@ -151,6 +160,9 @@ impl Lives {
         let named = thread::Builder::new().name(format!("seed {seed}"));
         thread::scope(|scope| {
             let life = named.spawn_scoped(scope, || {
+                if seed.is_multiple_of(REMOVAL_SEED_STEP) {
+                    RemovalStory::new(&self.0, seed).simulate();
+                }
                 if seed.is_multiple_of(2) {
                     Simulation::new(&self.0, seed).simulate();
                 } else {
@@ -216,6 +228,9 @@ impl Simulation {
         if moves {
             let copies = self.run_round(rounds + 1, &steps, Self::operator_moves);
             self.run_round(rounds + 2, &steps, |it| it.operator_restores_from_off_site(copies));
+        }
+        if self.seed.is_multiple_of(3) {
+            self.run_round(rounds + 3, &steps, Self::operator_syncs);
         }
         self.check_query_cost();
         for role in self.setup.roles().into_iter().rev() {

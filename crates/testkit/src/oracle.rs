@@ -477,14 +477,16 @@ fn seconds(value: &Value) -> i128 {
 }
 
 /// Whether a client authenticated with the keys in `logins` may read the event. Private kinds are
-/// visible only to their authors and recipients.
+/// visible only to their authors and recipients. Application data and drafts have no recipients.
 pub fn oracle_may_read(event: &Value, private_kinds: &[u64], logins: &[String]) -> bool {
     let kind = event["kind"].as_u64().expect("an event has a kind");
     if !private_kinds.contains(&kind) {
         return true;
     }
     let tags = event["tags"].as_array().expect("an event has tags");
-    let recipients = tags.iter().filter(|tag| tag[0] == "p").filter_map(|tag| tag[1].as_str());
+    let has_recipients = ![78, 1234, 30_078, 31_234].contains(&kind);
+    let mentions = tags.iter().filter(|tag| has_recipients && tag[0] == "p");
+    let recipients = mentions.filter_map(|tag| tag[1].as_str());
     let author = event["pubkey"].as_str();
     recipients.chain(author).any(|party| logins.iter().any(|login| login == party))
 }

@@ -101,6 +101,7 @@ impl Simulation {
         let archived = if has_archive { self.export(role, "--archived") } else { Vec::new() };
         let checker = self.checker(own);
         let loss = checker.find_loss().or_else(|| checker.find_needless_eviction());
+        let loss = loss.or_else(|| checker.find_misordered_eviction());
         if let Some(fault) = loss.or_else(|| checker.find_forbidden_event()) {
             panic!("{role:?}: {fault}");
         }
@@ -108,6 +109,7 @@ impl Simulation {
         let expected = all.iter().flat_map(|other| {
             let must_replicate = |number: &EventIndex| {
                 self.must_replicate(&self.authors.events[*number], other.role, role)
+                    && !(other.role == Role::Upstream && checker.may_be_rationed(*number))
             };
             other.events.iter().copied().filter(must_replicate)
         });
@@ -162,7 +164,7 @@ impl Simulation {
     fn must_replicate(&self, event: &Event, from: Role, to: Role) -> bool {
         match (from, to) {
             (Role::Main, Role::Second) | (Role::Second, Role::Main) => true,
-            (Role::Main, Role::Upstream) => self.setup.pushes(),
+            (Role::Main, Role::Upstream) => self.setup.pushes(event),
             (Role::Upstream, Role::Main) => {
                 let is_collected = self.setup.has_collector
                     && !event.is_private()

@@ -3,8 +3,6 @@
 //! Removals and mirrors run in the background, so the exact set of events is unpredictable. The
 //! model records everything that happens in a round, then inspects the store and requires a
 //! documented reason for each missing event. The next round starts from the observed contents.
-//!
-//! The model bounds how much is evicted, but doesn't check the eviction order.
 
 mod retention;
 mod store_checker;
@@ -44,6 +42,8 @@ pub(super) struct Model {
     round_start: u64,
     /// The outcomes of the initial events, and of those published or imported in this round.
     arrivals: BTreeMap<EventIndex, PublishOutcome>,
+    /// The events that have arrived more than once in this round.
+    sent_again: HashSet<EventIndex>,
     /// The events that mirrors and other nodes may have delivered in this round.
     replicated: BTreeSet<EventIndex>,
     /// The union of `replicated` over all rounds.
@@ -62,6 +62,9 @@ pub(super) struct Model {
     pub(super) deleted_in_cluster: HashSet<EventIndex>,
     /// The paths of the backups that were made from this store, or restored into it.
     pub(super) known_backups: BTreeSet<String>,
+    /// The paths of the backups with a longer log than a later one that was restored. A store cannot
+    /// tell whether those are part of its history.
+    pub(super) doubtful_backups: BTreeSet<String>,
     /// Whether the disk has been full in this round.
     pub(super) has_disk_pressure: bool,
     /// Whether the relay may reject evictable events because it has evicted some in an earlier round.
@@ -74,6 +77,7 @@ impl Model {
     pub(super) fn begin_round(&mut self, stored: Vec<EventIndex>, limits: Limits, now: u64) {
         self.round_start = now;
         self.arrivals.clear();
+        self.sent_again.clear();
         self.replicated.clear();
         for &number in &stored {
             self.record_arrival(number, PublishOutcome::Stored);
@@ -84,6 +88,9 @@ impl Model {
     }
 
     pub(super) fn record_arrival(&mut self, number: EventIndex, outcome: PublishOutcome) {
+        if self.arrivals.contains_key(&number) {
+            self.sent_again.insert(number);
+        }
         let known = self.arrivals.entry(number).or_insert(outcome);
         *known = outcome.max(*known);
         self.ever_offered.insert(number);

@@ -65,7 +65,7 @@ impl Simulation {
         self.relay(role).process.is_some()
     }
 
-    fn command(&self, role: Role, line: &str) -> Command {
+    pub(super) fn command(&self, role: Role, line: &str) -> Command {
         let mut command = self.machine.command(&format!("--config {}.toml {line}", role.name()));
         if role == Role::Main {
             command.env("LIFE_SMALL_DISK", "1");

@@ -19,9 +19,12 @@
 //! | steady traffic | Notes and gift wraps arrive at a rate that fills the size limit in 8 hours to 60 days, until they total nearly three times the limit. | All are accepted, and the oldest are evicted first. |
 //! | growing population | New users' profiles and contact lists outgrow the disk. | The same, and active users keep their profiles. |
 //! | import | The operator imports twice the size limit, in any order. | The oldest events are evicted first. |
-//! | flood | Three times the size limit arrives within a day, from clients or through a mirror. It consists of notes, mentions, gift wraps, articles, profiles, relay lists or deletion requests, from a single key or from fresh keys, and may be backdated or postdated. | Half of the history survives. Non-members cost members and follows at most a tenth of the limit. After a ban and `compact`, the flood occupies no disk space. |
+//! | flood | Three times the size limit arrives within a day, from clients or through a mirror. It consists of notes, mentions, gift wraps, articles, profiles, relay lists or deletion requests, from a single key or from fresh keys, and may be backdated or postdated. | Half of the history survives, unless a member floods. Non-members cost members and follows at most a tenth of the limit. After a ban and `compact`, the flood occupies no disk space. |
 //! | foreign file | Another program fills the disk. | Half of the history survives. A large store keeps accepting notes, and every relay recovers once the file is gone. `status` advises nothing that costs events. |
 //! | bystanders | Outsiders write to a full relay, messages arrive amid spam or on a busy day, the operator adds a large mirror, or one key fills the relay slowly. | Messages and replies stay, a restart changes nothing, and `status` reports shrinking history. |
+//! | rationing | A flood meets a store with free space, comes three times, or stays on an upstream for 15 weeks. A mirror catches up after an outage. Traffic grows eightfold. | The history survives, and regular users are accepted. The flood is downloaded once, and the catch-up is complete. Growth loses at most 15 %, and `status` names a limit. |
+//!
+//! Whenever events are gone, none may be newer than a stored one of its rank, spam included.
 //!
 //! The workload is followed by up to three incidents:
 //!
@@ -38,8 +41,12 @@
 //! `status` must report a problem whenever legitimate users are rejected, search stalls, or a flood
 //! displaces a third of the history. It must not report an error while nobody is affected.
 //!
+//! With `LIFE_TRACE` set, a scenario that passes prints its steps too, including what it measured.
+//! The last checks are in `access`: application data, a removed member, and a personal relay.
+//!
 //! Scenarios don't cover clusters, write policy plugins or unsigned events.
 
+mod access;
 mod bystanders;
 mod config_mistakes;
 mod deployment;
@@ -47,6 +54,7 @@ mod floods;
 mod guarantees;
 mod incidents;
 mod people;
+mod rationing;
 mod workloads;
 
 use std::collections::BTreeMap;
@@ -62,7 +70,7 @@ use self::people::People;
 use super::events::EventIndex;
 use super::machine::Binaries;
 use super::setup::Purpose;
-use super::{pick, report_failure};
+use super::{DAY, pick, report_failure};
 use crate::TestRng;
 
 const INCIDENTS_PER_RUN: usize = 3;
@@ -80,6 +88,11 @@ enum Workload {
     BusyDay,
     LargeMirror,
     PatientSpammer,
+    FloodIntoFreeSpace,
+    ThreeFloods,
+    KeptFlood,
+    Outage,
+    Growth,
 }
 
 /// Seeds from this value up cycle through the workloads in `bystanders`. Lower seeds must keep
@@ -94,6 +107,18 @@ const BYSTANDER_WORKLOADS: [(Workload, Purpose); 7] = [
     (Workload::LargeMirror, Purpose::Public),
     (Workload::PatientSpammer, Purpose::Public),
     (Workload::BusyDay, Purpose::Private),
+];
+
+/// Seeds from this value up cycle through the workloads in `rationing`.
+pub(super) const FIRST_RATIONING_SEED: u64 = 1 << 33;
+
+/// Each workload, and whether its events come through a mirror.
+const RATIONING_WORKLOADS: [(Workload, bool); 5] = [
+    (Workload::FloodIntoFreeSpace, false),
+    (Workload::ThreeFloods, false),
+    (Workload::KeptFlood, true),
+    (Workload::Outage, true),
+    (Workload::Growth, false),
 ];
 
 /// The parameters that are fixed for a whole scenario.
@@ -156,6 +181,8 @@ pub(super) struct Scenario {
     /// Honest users' notes and gift wraps that should still be stored, with the time each was
     /// written. Evicted events are dropped at each check.
     history: BTreeMap<EventIndex, u64>,
+    /// Other acknowledged notes, articles and gift wraps, such as spam, with the time of each.
+    acknowledged: BTreeMap<EventIndex, u64>,
     /// The flooding author, whose own history the guarantees don't protect.
     spammer: Option<usize>,
     /// Events that only their authors and recipients may read.
@@ -171,7 +198,12 @@ impl Scenario {
     pub(super) fn new(binaries: &Binaries, seed: u64) -> Self {
         let mut rng = TestRng::seed_from_u64(seed);
         let mut plan = Plan::random(&mut rng);
-        if let Some(nth) = seed.checked_sub(FIRST_BYSTANDER_SEED) {
+        if let Some(nth) = seed.checked_sub(FIRST_RATIONING_SEED) {
+            let (story, has_upstream) =
+                RATIONING_WORKLOADS[nth as usize / 2 % RATIONING_WORKLOADS.len()];
+            let bytes_max = Some(SMALLEST_LIMIT_BYTES);
+            plan = Plan { story, purpose: Purpose::Public, has_upstream, bytes_max, ..plan };
+        } else if let Some(nth) = seed.checked_sub(FIRST_BYSTANDER_SEED) {
             let (story, purpose) =
                 BYSTANDER_WORKLOADS[nth as usize / 2 % BYSTANDER_WORKLOADS.len()];
             let has_upstream = purpose == Purpose::Personal;
@@ -190,6 +222,7 @@ impl Scenario {
             people: People::new(rng.random()),
             rng,
             history: BTreeMap::new(),
+            acknowledged: BTreeMap::new(),
             spammer: None,
             private_events: Vec::new(),
             baseline_problems: Vec::new(),
@@ -211,15 +244,21 @@ impl Scenario {
             Workload::BusyDay => Self::traffic_spikes,
             Workload::LargeMirror => Self::operator_adds_large_mirror,
             Workload::PatientSpammer => Self::spammer_floods_slowly,
+            Workload::FloodIntoFreeSpace => Self::flood_fills_free_space,
+            Workload::ThreeFloods => Self::spammer_floods_three_times,
+            Workload::KeptFlood => Self::upstream_keeps_flood,
+            Workload::Outage => Self::mirror_catches_up_after_outage,
+            Workload::Growth => Self::traffic_grows,
         };
         let mut episodes: Vec<fn(&mut Self)> =
             vec![Self::operator_sets_up, Self::regular_users_arrive];
         if self.rng.random_ratio(1, 4) {
             episodes.push(Self::operator_misconfigures);
         }
-        episodes.extend([story, Self::check_service]);
+        episodes.extend([story, Self::check_service_and_recover]);
         episodes.extend(incidents::ALL.sample(&mut self.rng, INCIDENTS_PER_RUN));
         episodes.extend([Self::check_deletion_holds, Self::check_service, Self::check_privacy]);
+        episodes.extend(access::CHECKS);
         for (nth, episode) in (1..).zip(episodes) {
             // RNG use can depend on timing. Reseed for each episode to keep it reproducible.
             self.rng = TestRng::seed_from_u64(self.seed);
@@ -228,6 +267,15 @@ impl Scenario {
             self.assert_no_violations();
         }
         self.site.stop();
+    }
+
+    /// New users must wait while the write budget is low, so let it refill before the incidents.
+    fn check_service_and_recover(&mut self) {
+        self.check_service();
+        let left = self.site.endpoint.find_metric("zeolite_write_budget_bytes");
+        if left.is_some_and(|bytes| bytes < self.site.bytes_max / 4) {
+            self.skip(60 * DAY);
+        }
     }
 
     fn log_step(&mut self, step: impl Display) {
@@ -248,10 +296,13 @@ impl Scenario {
 }
 
 impl Drop for Scenario {
+    #[allow(clippy::print_stderr, reason = "the steps hold the measurements")]
     fn drop(&mut self) {
         if thread::panicking() {
             let log = self.site.process.as_ref().map(|process| ("relay", process.log()));
             report_failure(self.seed, &self.trace, log);
+        } else if std::env::var_os("LIFE_TRACE").is_some() {
+            eprintln!("the life of seed {} has passed:\n{}", self.seed, self.trace.join("\n"));
         }
     }
 }

@@ -6,6 +6,7 @@ use rand::RngExt;
 use serde_json::{Value, json};
 
 use super::authors::{MEMBERS, OWNER, PRIVILEGED};
+use super::events::Event;
 use super::relay::Role;
 use super::{DAY, HOUR, Simulation, pick};
 use crate::{TestRng, empty_file};
@@ -39,6 +40,8 @@ pub(super) struct Setup {
     pub(super) has_archive: bool,
     pub(super) has_program: bool,
     pub(super) mirror: Option<Direction>,
+    /// The mirror's `private` setting.
+    pub(super) uploads_private: bool,
     /// Whether the mirror uses paginated `REQ`s instead of NIP-77.
     pub(super) reads_pages: bool,
     pub(super) has_collector: bool,
@@ -83,6 +86,8 @@ impl Setup {
             has_second_node: rng.random_ratio(1, 5),
             reads_pages: rng.random_ratio(1, 4),
             page_bytes: pick(rng, &[4 << 10, 4 << 10, 4 << 10, 16 << 10]),
+            // Draw from a copy, so that a seed's later choices do not depend on this one.
+            uploads_private: rng.clone().random(),
         }
     }
 
@@ -95,8 +100,11 @@ impl Setup {
         matches!(self.mirror, Some(Direction::Down | Direction::Both))
     }
 
-    pub(super) fn pushes(&self) -> bool {
+    /// Whether the mirror uploads this event. The upstream must never get any other from the nodes.
+    pub(super) fn pushes(&self, event: &Event) -> bool {
+        let is_public = self.purpose != Purpose::Private && !event.is_private();
         matches!(self.mirror, Some(Direction::Up | Direction::Both))
+            && (is_public || self.uploads_private)
     }
 
     /// The relays in this run, in startup order.
@@ -106,14 +114,14 @@ impl Setup {
         [upstream, second, Some(Role::Main)].into_iter().flatten().collect()
     }
 
-    /// Whether events can replicate from `from` to `to` by any route, including a round trip.
-    pub(super) fn replicates(&self, from: Role, to: Role) -> bool {
+    /// Whether the event can replicate from `from` to `to` by any route, including a round trip.
+    pub(super) fn replicates(&self, event: &Event, from: Role, to: Role) -> bool {
         let fetches = self.pulls() || self.has_collector;
         match (from, to) {
             (Role::Upstream, Role::Upstream) => false,
             (Role::Upstream, _) => fetches,
-            (_, Role::Upstream) => self.pushes(),
-            _ => self.has_second_node || (self.pushes() && fetches),
+            (_, Role::Upstream) => self.pushes(event),
+            _ => self.has_second_node || (self.pushes(event) && fetches),
         }
     }
 }
@@ -180,8 +188,7 @@ impl Simulation {
     fn config_of_node(&mut self, role: Role) -> Value {
         let text = fs::read_to_string(self.machine.dir.path("init.toml")).expect("init wrote it");
         let mut config: Value = toml::from_str(&text).expect("init writes TOML");
-        // Serve metrics on the main port, and keep only the `init` retention rule that is modelled.
-        config["metrics"] = json!({});
+        // Keep only the `init` retention rule that is modelled.
         config["retention"] = json!([{"authors": [self.authors.factory.pubkey(OWNER)]}]);
         self.add_limits(&mut config);
         self.add_mirrors(&mut config, role);
@@ -241,7 +248,7 @@ impl Simulation {
             let mode = if self.setup.reads_pages { "req" } else { "auto" };
             let mut mirror = json!({
                 "name": "mirror", "url": url, "dir": dir, "mode": mode, "audit_s": AUDIT_PERIOD_S,
-                "auth_key_file": "mirror.key",
+                "auth_key_file": "mirror.key", "private": self.setup.uploads_private,
             });
             // Reloads randomise `has_search`, so this switches the mirror's own plugin on and off.
             if self.setup.has_program && dir != "up" && self.limits.has_search {

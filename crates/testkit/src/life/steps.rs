@@ -7,6 +7,7 @@ mod mishaps;
 mod moves;
 mod operator;
 mod restores;
+mod syncs;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -117,7 +118,7 @@ impl Simulation {
 
     pub(super) fn record_replication_from(&mut self, from: Role, number: EventIndex) {
         for to in [Role::Main, Role::Second, Role::Upstream] {
-            if self.setup.replicates(from, to) {
+            if self.setup.replicates(&self.authors.events[number], from, to) {
                 self.model(to).record_replicated(number);
             }
         }

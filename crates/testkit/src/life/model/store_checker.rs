@@ -4,9 +4,16 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::retention::RetentionOutcome;
 use super::{Bans, Model, PublishOutcome};
-use crate::life::authors::MEMBERS;
+use crate::life::authors::{MEMBERS, OWNER};
 use crate::life::events::{Event, EventIndex, Events};
 use crate::life::setup::Limits;
+use crate::life::{DAY, HOUR};
+
+/// A quarter of the smallest size limit, which is accepted however fast it arrives.
+const UNRATIONED_BYTES: u64 = 1 << 18;
+
+/// How far ahead the authors date their events. Such an event's age is measured from its arrival.
+const POSTDATED_S_MAX: u64 = 600;
 
 impl Bans {
     fn cover(&self, number: EventIndex, event: &Event) -> bool {
@@ -24,8 +31,10 @@ pub(in crate::life) struct StoreChecker<'m> {
     limits_reached: Vec<&'m Limits>,
     newest_of_round: HashMap<&'m str, &'m Event>,
     newest_ever: HashMap<&'m str, &'m Event>,
-    /// An allowlist relay with a size limit doesn't guarantee to keep non-members' events.
-    may_drop_non_members: bool,
+    has_members: bool,
+    has_limit: bool,
+    /// Whether enough has ever been offered to use up the write budget.
+    may_ration: bool,
 }
 
 impl<'m> StoreChecker<'m> {
@@ -42,12 +51,15 @@ impl<'m> StoreChecker<'m> {
             limits.bytes_max.is_some_and(|max| model.has_disk_pressure || bytes > max / 100 * 99)
         };
         let has_limit = model.limits.iter().any(|limits| limits.bytes_max.is_some());
+        let offered_bytes: u64 = model.ever_offered.iter().map(|&it| events[it].bytes).sum();
         Self {
             model,
             events,
             found: found.iter().copied().collect(),
             now,
-            may_drop_non_members: has_members && has_limit,
+            has_members,
+            has_limit,
+            may_ration: has_limit && offered_bytes > UNRATIONED_BYTES,
             limits_reached: model.limits.iter().filter(is_reached).collect(),
             newest_of_round: events.newest_versions(model.candidates()),
             newest_ever: events.newest_versions(model.ever_offered.iter().copied()),
@@ -62,7 +74,9 @@ impl<'m> StoreChecker<'m> {
     pub(in crate::life) fn find_loss(&self) -> Option<String> {
         let unexplained = self.model.arrivals.iter().find(|&(&number, outcome)| match outcome {
             PublishOutcome::Removed | PublishOutcome::Unknown => false,
-            PublishOutcome::Rejected => !self.may_be_rejected(number),
+            PublishOutcome::Rejected => {
+                !self.may_be_rejected(number) && !self.may_be_rationed(number)
+            }
             PublishOutcome::Imported | PublishOutcome::Stored => {
                 !self.found.contains(&number)
                     && !self.may_be_missing(number)
@@ -96,6 +110,46 @@ impl<'m> StoreChecker<'m> {
         is_needless.then(|| format!("{} events are evicted, and {bytes} bytes left", evicted.len()))
     }
 
+    /// Finds an acknowledged event that was evicted, while an older one stayed throughout the round.
+    pub(in crate::life) fn find_misordered_eviction(&self) -> Option<String> {
+        let Self { model, events, .. } = *self;
+        let has_stayed = |number: &&EventIndex| {
+            let event = &events[**number];
+            let is_evictable = |limits: &Limits| {
+                limits.retention_outcome(event, self.now) == RetentionOutcome::Removable
+            };
+            self.found.contains(number)
+                && !model.sent_again.contains(number)
+                && !model.replicated.contains(number)
+                && event.address.is_none()
+                && !self.may_be_missing(**number)
+                && model.limits.iter().all(is_evictable)
+        };
+        // A new gift wrap's age is measured from its arrival, which may be two days after its date.
+        let latest =
+            |event: &Event| event.created_at + if event.kind == 1059 { 2 * DAY + HOUR } else { 0 };
+        let stayed = model.stored.iter().filter(has_stayed).map(|&number| &events[number]);
+        let oldest = stayed.min_by_key(|event| latest(event))?;
+        let (&number, _) = model.arrivals.iter().find(|&(&number, outcome)| {
+            let event = &events[number];
+            let may_go_first = self.has_members && is_by_non_member(event);
+            *outcome == PublishOutcome::Stored
+                && !self.found.contains(&number)
+                && !self.may_be_missing(number)
+                && !may_go_first
+                && event.created_at > latest(oldest) + POSTDATED_S_MAX
+        })?;
+        Some(format!("{} is evicted, while the older {oldest} stays", events[number]))
+    }
+
+    /// Whether the write budget may have rejected this event from a client or a mirror.
+    pub(in crate::life) fn may_be_rationed(&self, number: EventIndex) -> bool {
+        let event = &self.events[number];
+        self.may_ration
+            && event.author != Some(OWNER)
+            && (!self.has_members || is_by_non_member(event))
+    }
+
     /// Finds a stored event that must not be present, even temporarily.
     pub(in crate::life) fn find_forbidden_event(&self) -> Option<String> {
         let Self { model, events, .. } = *self;
@@ -112,7 +166,7 @@ impl<'m> StoreChecker<'m> {
                 && !model.ever_replicated.contains(&number)
                 && event.author.is_some()
             {
-                "was refused or removed"
+                "was refused or removed, or has leaked from another relay"
             } else if event.is_expired(model.round_start) {
                 "has expired"
             } else if is_replaced(event, &newest) {
@@ -189,11 +243,15 @@ impl<'m> StoreChecker<'m> {
 
     /// Whether the relay may reject this event from a client, or skip it when mirroring.
     fn may_be_rejected(&self, number: EventIndex) -> bool {
-        let is_evictable = |limits: &Limits| {
-            limits.retention_outcome(&self.events[number], 0) != RetentionOutcome::Retained
-        };
+        let event = &self.events[number];
+        let is_evictable =
+            |limits: &Limits| limits.retention_outcome(event, 0) != RetentionOutcome::Retained;
         self.may_be_missing(number)
             || self.may_be_evicted(number)
+            || (self.has_members
+                && self.has_limit
+                && is_by_non_member(event)
+                && !event.is_removal_request())
             || (self.model.has_evicted && self.model.limits.iter().any(is_evictable))
     }
 
@@ -210,7 +268,6 @@ impl<'m> StoreChecker<'m> {
                 .iter()
                 .any(|limits| limits.retention_outcome(event, now) == RetentionOutcome::TooOld)
             || model.deleted_in_cluster.contains(&number)
-            || (self.may_drop_non_members && is_by_non_member(event) && !event.is_removal_request())
             || self.may_be_deleted(number)
     }
 

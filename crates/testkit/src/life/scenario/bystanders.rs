@@ -14,11 +14,6 @@ use crate::life::{DAY, HOUR};
 /// Enough traffic batches to fill the store and start eviction.
 const BATCHES_TO_OVERFILL: u64 = BATCHES_PER_LIMIT + 1;
 
-/// With these seeds, a busy day with private messages looks like a flood, which is a documented limit of
-/// flood detection. Most of the day's events must still survive.
-const FLOOD_LOOKALIKE_SEEDS: [u64; 5] =
-    [4_790_412_385, 5_722_320_447, 5_928_533_965, 6_162_355_679, 8_584_982_977];
-
 impl Scenario {
     /// Members' notes have filled the relay, and non-members send a few messages and replies.
     pub(super) fn non_members_publish(&mut self) {
@@ -60,10 +55,13 @@ impl Scenario {
                     _ => self.gift_wrap(key),
                 });
             }
-            let message = self.gift_wrap(regular);
+            // The budget's share for messages is too small for six long ones at this size limit.
+            let (key, tags) = (self.people.fresh_key(), json!([self.people.mention(regular)]));
+            let created_at = self.now() - self.rng.random_range(0..2 * DAY);
+            let message = self.people.write(key, 1059, created_at, tags, &".".repeat(2_000));
             messages.push(message);
             self.publish(&[message]);
-            self.send_from_many_ips(&spam, None);
+            self.try_publish(&spam);
             self.skip(61);
         }
         if self.expect_all_stored(&messages, "messages to regulars") > 0.5 {
@@ -74,15 +72,27 @@ impl Scenario {
         }
     }
 
-    /// Legitimate traffic spikes to 15 times its usual volume for one day.
+    /// Legitimate traffic spikes to 15 times its usual volume for one day. A public relay must accept
+    /// a quarter of its limit, and keep whatever it accepts beyond that.
     pub(super) fn traffic_spikes(&mut self) {
         let days = self.pick(&[20, 30]);
         let wraps_percent = self.pick(&[20, 50, 70]);
         self.run_traffic_with_wraps(BATCHES_TO_OVERFILL, days * DAY, wraps_percent);
+        // The last batch stands for the days that follow it.
+        self.skip(days * DAY / BATCHES_PER_LIMIT);
         let start = self.now();
-        for _ in 0..8 {
+        let batch_bytes = self.site.bytes_max * 15 / days / 8;
+        let mut accepted = Vec::new();
+        for batch in 0..8 {
             self.skip(3 * HOUR);
-            self.users_publish(self.site.bytes_max * 15 / days / 8, wraps_percent);
+            if self.plan.purpose == Purpose::Public
+                && (batch + 1) * batch_bytes >= self.site.bytes_max / 4
+            {
+                let numbers = self.write_traffic(batch_bytes, wraps_percent);
+                accepted.extend(self.try_publish(&numbers));
+            } else {
+                self.users_publish(batch_bytes, wraps_percent);
+            }
         }
         let regulars = Vec::from_iter(REGULAR_USERS.map(|key| self.people.mention(key)));
         let is_of_regular = |number: &EventIndex| {
@@ -91,10 +101,10 @@ impl Scenario {
                 || event.author.is_some_and(|key| REGULAR_USERS.contains(&key))
         };
         let of_the_day = self.history.iter().filter(|(_, at)| **at > start).map(|(it, _)| *it);
-        let numbers = Vec::from_iter(of_the_day.filter(is_of_regular));
-        let lost_max =
-            if FLOOD_LOOKALIKE_SEEDS.contains(&self.seed) { numbers.len() / 4 } else { 0 };
-        self.expect_stored(&numbers, lost_max, "notes and messages of the regulars' busy day");
+        let numbers = Vec::from_iter(of_the_day.chain(accepted).filter(is_of_regular));
+        self.expect_all_stored(&numbers, "notes and messages of the regulars' busy day");
+        // Such a day empties the write budget, even for regular users.
+        self.skip(DAY);
     }
 
     /// The operator adds a mirror whose upstream has twice the size limit.
@@ -121,7 +131,7 @@ impl Scenario {
         let count = |outcome| {
             let series =
                 format!("zeolite_mirror_events_total{{mirror=\"large\",outcome=\"{outcome}\"}}");
-            self.site.monitor.metric(&series)
+            self.site.endpoint.metric(&series)
         };
         // The mirror retries a few rejected events, to see whether they have become acceptable.
         let downloaded = count("stored") + count("blocked");
@@ -133,10 +143,10 @@ impl Scenario {
 
     fn restart_and_await_mirror(&mut self) {
         self.site.restart();
-        self.site.monitor.await_metric(r#"zeolite_mirror_live{mirror="large"}"#, 1);
+        self.site.endpoint.await_metric(r#"zeolite_mirror_live{mirror="large"}"#, 1);
     }
 
-    /// One key sends a fifth of the size limit per day, too slowly to be detected as a flood.
+    /// One key sends a fifth of the size limit per day.
     pub(super) fn spammer_floods_slowly(&mut self) {
         self.run_traffic(BATCHES_TO_OVERFILL, 60 * DAY);
         self.check_no_false_alarm();
@@ -155,7 +165,7 @@ impl Scenario {
             while self.people.bytes(&spam) < self.site.bytes_max / 10 {
                 spam.push(self.long_note(key, self.now()));
             }
-            self.send_from_many_ips(&spam, None);
+            self.try_publish(&spam);
             self.skip(61);
             if half_day % 3 == 2 {
                 self.site.restart();
@@ -168,16 +178,11 @@ impl Scenario {
     }
 
     /// Checks that these events are all stored. Returns the fraction of the history that was lost.
-    fn expect_all_stored(&mut self, numbers: &[EventIndex], what: &str) -> f64 {
-        self.expect_stored(numbers, 0, what)
-    }
-
-    /// Like [`Self::expect_all_stored`], but up to `lost_max` of the events may be gone.
-    fn expect_stored(&mut self, numbers: &[EventIndex], lost_max: usize, what: &str) -> f64 {
+    pub(super) fn expect_all_stored(&mut self, numbers: &[EventIndex], what: &str) -> f64 {
         assert!(!numbers.is_empty(), "there are no {what}");
         let stored = self.settle();
         let lost = numbers.iter().filter(|number| !stored.contains(number)).count();
-        if lost > lost_max {
+        if lost > 0 {
             self.record_violation(
                 Guarantee::History,
                 format!("{lost} of {} {what} are gone", numbers.len()),

@@ -14,7 +14,7 @@ use crate::life::setup::Purpose;
 enum ConfigMistake {
     /// The operator means to add private kinds, but overwrites the default list instead.
     ReplacesPrivateKinds(&'static [u16]),
-    /// The operator adds 30078 to the private kinds, and later drops it by accident.
+    /// The operator adds two private kinds, and later drops one by accident.
     DropsAddedKind,
     DropsMembersOnly,
     MisspellsMembersOnly,
@@ -69,10 +69,10 @@ impl Scenario {
         self.user_stores_secret(1059);
         if matches!(mistake, ConfigMistake::DropsAddedKind) {
             let mut config = self.site.read_config();
-            config["auth"]["private_kinds"] = json!([4, 78, 1059, 21_059, 30_078]);
+            config["auth"]["private_kinds"] = default_kinds_and(&[30_024, 30_403]);
             self.site.write_config(&config);
             self.site.run_ok("reload");
-            self.user_stores_secret(30_078);
+            self.user_stores_secret(30_024);
         }
 
         let mut config = self.site.read_config();
@@ -114,13 +114,17 @@ impl ConfigMistake {
     fn applied_to(self, mut config: Value) -> Value {
         match self {
             Self::ReplacesPrivateKinds(kinds) => config["auth"]["private_kinds"] = json!(kinds),
-            Self::DropsAddedKind => config["auth"]["private_kinds"] = json!([4, 78, 1059, 21_059]),
+            Self::DropsAddedKind => config["auth"]["private_kinds"] = default_kinds_and(&[30_403]),
             Self::DropsMembersOnly => config["auth"] = json!({}),
             Self::MisspellsMembersOnly => config["auth"] = json!({"member_only": true}),
             Self::LosesFile => return json!({"db": config["db"], "listen": config["listen"]}),
         }
         config
     }
+}
+
+fn default_kinds_and(added: &[u16]) -> Value {
+    json!([&[4, 78, 1059, 1234, 21_059, 30_078, 31_234][..], added].concat())
 }
 
 /// Extracts the list from an error message that suggests `auth.private_kinds = [..]`.

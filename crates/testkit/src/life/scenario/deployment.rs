@@ -45,8 +45,6 @@ pub(super) struct Deployment {
     pub(super) upstream: Option<RelayProcess>,
     pub(super) machine: Machine,
     pub(super) endpoint: RelayEndpoint,
-    /// The endpoint that serves `/metrics`.
-    pub(super) monitor: RelayEndpoint,
     /// The size limit in force.
     pub(super) bytes_max: u64,
     plan: Plan,
@@ -57,7 +55,6 @@ pub(super) struct Deployment {
 
 impl Deployment {
     pub(super) fn new(binaries: &Binaries, plan: Plan) -> Self {
-        let endpoint = free_endpoint();
         let environment = [
             ("ZEOLITE_LOG", "info,zeolite_relay::conn::log=warn"),
             // These two timeouts run in real time, so they must not affect any result.
@@ -68,8 +65,7 @@ impl Deployment {
             process: None,
             upstream: None,
             machine: Machine::new(binaries),
-            monitor: endpoint.clone(),
-            endpoint,
+            endpoint: free_endpoint(),
             bytes_max: 0,
             plan,
             environment: environment.map(|(name, value)| (name, value.to_owned())).into(),
@@ -104,8 +100,8 @@ impl Deployment {
             line += &format!(" --from {url}");
         }
         // `init` leaves space for backups, which the simulation doesn't make. A larger disk gives the
-        // tripled limit that the manual allows without them, which is the tighter case.
-        self.machine.resize_disk(3 * DISK_BYTES);
+        // larger limit that the manual allows without them, which is the tighter case.
+        self.machine.resize_disk(13 * DISK_BYTES / 2);
         self.run_ok(&line);
         self.machine.resize_disk(DISK_BYTES);
 
@@ -116,10 +112,6 @@ impl Deployment {
             // Environment variables can't add a `[[mirror]]` table, so edit the file.
             config["mirror"] = json!([{"url": url}]);
             self.write_config(&config);
-        }
-        if config["metrics"]["listen"].is_string() {
-            self.monitor = free_endpoint();
-            self.environment.insert("ZEOLITE_METRICS_LISTEN", self.monitor.addr.to_string());
         }
         match self.plan.bytes_max {
             Some(bytes) => self.set_limit(bytes),

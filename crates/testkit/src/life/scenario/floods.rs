@@ -53,7 +53,7 @@ struct Flood {
 
 impl Scenario {
     pub(super) fn spammer_floods(&mut self) {
-        self.build_history();
+        let fill_s = self.build_history();
         self.check_no_false_alarm();
         let flood = self.random_flood();
         self.log_step(format_args!("{flood:?}"));
@@ -80,14 +80,24 @@ impl Scenario {
         let lost = self.prune_history(&stored);
         let harm = format!("{flood:?} has cost {:.1} % of the history", 100.0 * lost);
         let is_by_regular = flood.key.is_some_and(|key| REGULAR_USERS.contains(&key));
-        let may_cost_half = self.plan.purpose == Purpose::Public || is_by_regular;
-        if lost > if may_cost_half { 0.5 } else { outsiders_share } {
+        let lost_max = match (self.plan.purpose, is_by_regular) {
+            // Members are not rationed.
+            (Purpose::Private, true) => 1.0,
+            (Purpose::Public, _) | (Purpose::Personal, true) => 0.5,
+            (Purpose::Private | Purpose::Personal, false) => outsiders_share,
+        };
+        if lost > lost_max {
             self.record_violation(Guarantee::History, &harm);
         }
         if lost > REPORTABLE_LOSS_RATIO && !is_reported {
             self.expect_status_problem(&harm);
         }
         self.check_profiles(&stored);
+        // A member's flood can evict all of someone's notes, and then their other data.
+        if self.plan.purpose == Purpose::Private && is_by_regular {
+            self.people.profiles.retain(|_, profile| stored.contains(profile));
+            self.people.user_data.retain(|number| stored.contains(number));
+        }
         self.check_service();
         self.assert_no_violations();
 
@@ -96,12 +106,12 @@ impl Scenario {
         }
         if self.rng.random_ratio(1, 3) {
             self.skip(3 * DAY);
-            self.run_traffic(BATCHES_PER_LIMIT / 2, 20 * DAY);
+            self.run_traffic(BATCHES_PER_LIMIT / 2, 2 * fill_s);
         }
     }
 
-    /// Weeks of history, which may or may not fill the store.
-    fn build_history(&mut self) {
+    /// Weeks of history, which may or may not fill the store. Returns the time scale of its traffic.
+    fn build_history(&mut self) -> u64 {
         let batches = self.pick(&[BATCHES_PER_LIMIT / 2, BATCHES_PER_LIMIT + 2]);
         let fill_s = self.pick(&[10 * DAY, 60 * DAY]);
         if self.rng.random_ratio(1, 3) {
@@ -109,6 +119,7 @@ impl Scenario {
         } else {
             self.run_traffic(batches, fill_s);
         }
+        fill_s
     }
 
     fn random_flood(&mut self) -> Flood {
@@ -157,13 +168,10 @@ impl Scenario {
         }
         let needs_login = self.plan.purpose == Purpose::Private;
         let login = needs_login.then(|| flood.key.unwrap_or_else(|| self.people.fresh_key()));
-        let rejections = self.send_from_many_ips(&numbers, login);
-        let reason = rejections.first().map_or("", |(_, reason)| reason);
-        self.log_step(format_args!(
-            "  {} of {} rejected {reason}",
-            rejections.len(),
-            numbers.len()
-        ));
+        let accepted = self.try_publish_as(&numbers, login);
+        if flood.content == Content::DeletionRequests && !accepted.is_empty() {
+            self.expect_all_stored(&accepted, "acknowledged deletion requests");
+        }
     }
 
     fn write_spam(&mut self, flood: Flood) -> EventIndex {
@@ -199,6 +207,7 @@ impl Scenario {
     fn operator_bans_spammer(&mut self, key: usize) {
         self.log_step("the operator bans the spammer, and compacts the store");
         self.prune_history(&self.stored());
+        self.acknowledged.clear();
         let pubkey = self.people.factory.pubkey(key);
         self.site.run_ok(&format!("admin banpubkey {pubkey} spam"));
         let stored = self.settle();

@@ -1,6 +1,6 @@
 //! The four guarantees, as checks of what clients and the operator can see.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display};
 
 use serde_json::{Value, json};
@@ -98,11 +98,11 @@ impl Scenario {
     /// Searching wouldn't reveal a stall, as it also scans the log.
     pub(super) fn await_search_index(&mut self) -> bool {
         const STORED: &str = "zeolite_events_total{verdict=\"stored\"}";
-        let stored_before = self.site.monitor.metric(STORED);
+        let stored_before = self.site.endpoint.metric(STORED);
         CLOCK_ADVANCES_S.into_iter().any(|wait_s| {
             self.skip(wait_s);
-            let added = self.site.monitor.metric(STORED) - stored_before;
-            self.site.monitor.metric("zeolite_search_lag_events") <= added
+            let added = self.site.endpoint.metric(STORED) - stored_before;
+            self.site.endpoint.metric("zeolite_search_lag_events") <= added
         })
     }
 
@@ -167,9 +167,24 @@ impl Scenario {
     /// Checks that events were evicted oldest first, and that the store is still half full if so.
     pub(super) fn check_eviction_order(&mut self) -> BTreeSet<EventIndex> {
         let stored = self.settle();
+        let bytes = self.people.bytes(&stored);
+        if self.prune_history(&stored) > 0.0 && bytes < self.site.bytes_max / 2 {
+            let what = format!("events are gone, and only {bytes} bytes are stored");
+            self.record_violation(Guarantee::History, what);
+        }
+        self.assert_no_violations();
+        stored
+    }
+
+    /// Finds an event that is gone, while an older one stays. All must be of the same rank.
+    fn find_misordered(
+        &self,
+        rank: &BTreeMap<EventIndex, u64>,
+        stored: &BTreeSet<EventIndex>,
+    ) -> Option<String> {
         let events = &self.people.events;
         let (kept, lost): (Vec<_>, Vec<_>) =
-            self.history.iter().map(|(&it, &at)| (it, at)).partition(|(it, _)| stored.contains(it));
+            rank.iter().map(|(&it, &at)| (it, at)).partition(|(it, _)| stored.contains(it));
         // After an hour, a gift wrap's effective time is anywhere up to two days past `created_at`.
         let now = self.now();
         let earliest = |&(number, at): &(EventIndex, u64)| {
@@ -179,28 +194,31 @@ impl Scenario {
             1059 => at.max(events[number].created_at + 2 * DAY),
             _ => at,
         };
-        let oldest_kept = kept.iter().copied().min_by_key(latest);
-        let newest_lost = lost.iter().copied().max_by_key(earliest);
-        let bytes = self.people.bytes(&stored);
-        if let (Some(kept), Some(lost)) = (oldest_kept, newest_lost)
-            && latest(&kept) + HOUR < earliest(&lost)
-        {
-            let what = format!(
-                "without a flood, {} of {} is gone, while the older {} of {} stays",
+        let kept = kept.into_iter().min_by_key(latest)?;
+        let lost = lost.into_iter().max_by_key(earliest)?;
+        (latest(&kept) + HOUR < earliest(&lost)).then(|| {
+            format!(
+                "{} of {} is gone, while the older {} of {} stays",
                 events[lost.0], lost.1, events[kept.0], kept.1
-            );
-            self.record_violation(Guarantee::History, what);
-        } else if !lost.is_empty() && bytes < self.site.bytes_max / 2 {
-            let what = format!("{} events are gone, and only {bytes} bytes are stored", lost.len());
-            self.record_violation(Guarantee::History, what);
-        }
-        self.prune_history(&stored);
-        self.assert_no_violations();
-        stored
+            )
+        })
     }
 
-    /// Drops evicted events from `history`, and returns the fraction of its bytes that was lost.
+    /// Checks the order of the evictions since the last call, and forgets the evicted events. Returns
+    /// the fraction of the bytes in `history` that was lost.
     pub(super) fn prune_history(&mut self, stored: &BTreeSet<EventIndex>) -> f64 {
+        let misordered = if self.plan.purpose == Purpose::Public {
+            let mut all = self.history.clone();
+            all.extend(&self.acknowledged);
+            self.find_misordered(&all, stored)
+        } else {
+            self.find_misordered(&self.history, stored)
+                .or_else(|| self.find_misordered(&self.acknowledged, stored))
+        };
+        if let Some(what) = misordered {
+            self.record_violation(Guarantee::History, what);
+        }
+        self.acknowledged.retain(|number, _| stored.contains(number));
         let before = self.people.bytes(self.history.keys());
         self.history.retain(|number, _| stored.contains(number));
         let after = self.people.bytes(self.history.keys());
@@ -244,8 +262,8 @@ impl Scenario {
         }
         let text = self.site.run("status").stdout;
         let is_ok = text.lines().any(|line| line.split_whitespace().eq(["health", "ok"]));
-        // Lost history is only a warning, so the health line may still say `ok`.
-        !is_ok || text.contains("history_shrinking")
+        // These are only warnings, so the health line may still say `ok`.
+        !is_ok || text.contains("history_shrinking") || text.contains("write_budget_spent")
     }
 
     pub(super) fn record_baseline_problems(&mut self) {

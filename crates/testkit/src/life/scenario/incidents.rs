@@ -49,6 +49,8 @@ impl Scenario {
         let now = self.now();
         let first_notes = Vec::from_iter(keys.iter().map(|&key| self.people.short_note(key, now)));
         self.publish(&first_notes);
+        // Let the relay record these arrivals before the simulated clock jumps by days.
+        self.skip(1);
         self.skip(2 * DAY);
         let ip = self.site.new_ip();
         let mut rejections = Vec::new();

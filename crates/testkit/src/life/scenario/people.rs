@@ -188,8 +188,41 @@ impl Scenario {
         self.people.users[self.rng.random_range(0..self.people.users.len())]
     }
 
-    /// Publishes `bytes` of legitimate notes and gift wraps, plus a note from each regular user.
-    pub(super) fn users_publish(&mut self, bytes: u64, wraps_percent: u32) {
+    /// Sends events that the relay may reject. Returns the others, which it must then keep.
+    pub(super) fn try_publish(&mut self, numbers: &[EventIndex]) -> Vec<EventIndex> {
+        self.try_publish_as(numbers, None)
+    }
+
+    pub(super) fn try_publish_as(
+        &mut self,
+        numbers: &[EventIndex],
+        login: Option<usize>,
+    ) -> Vec<EventIndex> {
+        let rejections = BTreeMap::from_iter(self.send_from_many_ips(numbers, login));
+        let reason = rejections.values().next().map_or("", String::as_str);
+        self.log_step(format_args!(
+            "  {} of {} rejected {reason}",
+            rejections.len(),
+            numbers.len()
+        ));
+        let mut accepted = numbers.to_vec();
+        accepted.retain(|number| !rejections.contains_key(number));
+        let now = self.now();
+        for &number in &accepted {
+            let event = &self.people.events[number];
+            match event.kind {
+                1059 => self.acknowledged.insert(number, now.min(event.created_at + 2 * DAY)),
+                1 | 30_023 => self.acknowledged.insert(number, now.min(event.created_at)),
+                _ => None,
+            };
+        }
+        // Let the relay record these arrivals before the simulated clock jumps by days.
+        self.skip(1);
+        accepted
+    }
+
+    /// Creates `bytes` of legitimate notes and gift wraps.
+    pub(super) fn write_traffic(&mut self, bytes: u64, wraps_percent: u32) -> Vec<EventIndex> {
         let now = self.now();
         let mut numbers = Vec::new();
         while self.people.bytes(&numbers) < bytes {
@@ -200,6 +233,13 @@ impl Scenario {
                 self.long_note(user, now)
             });
         }
+        numbers
+    }
+
+    /// Publishes `bytes` of legitimate notes and gift wraps, plus a note from each regular user.
+    pub(super) fn users_publish(&mut self, bytes: u64, wraps_percent: u32) {
+        let now = self.now();
+        let mut numbers = self.write_traffic(bytes, wraps_percent);
         numbers.extend(REGULAR_USERS.map(|key| self.people.short_note(key, now)));
         self.publish_or_mirror(&numbers);
         // Let the relay record these arrivals before the simulated clock jumps by days.

@@ -63,6 +63,8 @@ impl Scenario {
             self.log_step(format_args!("week {week}: {} people join", lists.len() / 2));
             self.publish(&lists);
             self.users_publish(self.site.bytes_max / 20, 10);
+            // Let a retention pass measure the traffic before the clock jumps by a week.
+            self.skip(61);
             if week % BATCHES_PER_CHECK == 0 {
                 let stored = self.check_eviction_order();
                 self.check_profiles(&stored);

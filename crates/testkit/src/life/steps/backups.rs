@@ -32,6 +32,9 @@ impl Simulation {
         let line = format!("backup {BACKUPS} --keep {COPIES_KEPT}");
         self.log_step(&line);
         let longest_before = self.backups.iter().map(|backup| backup.last_seq).max();
+        let known = self.relay(Role::Main).model.known_backups.clone();
+        let mut others = Vec::from_iter(self.backups.iter().map(|backup| backup.path.clone()));
+        others.retain(|path| !known.contains(path));
         if self.rng.random() {
             let has_run = !self.entries_of("main/backup-status").is_empty();
             let code = self.run_with_mishap(&line);
@@ -51,8 +54,12 @@ impl Simulation {
         assert!(self.record_copies(), "there is no new copy: {output:?}");
         let entries = self.entries_of(BACKUPS);
         assert_eq!(entries.len(), self.backups.len(), "{entries:?}");
-        for (nth, backup) in self.backups.iter().enumerate() {
-            let newer = self.backups[nth + 1..].iter().filter(|it| it.last_seq >= backup.last_seq);
+        assert!(others.iter().all(|path| entries.contains(path)), "one of {others:?} is pruned");
+        let doubtful = &self.relay(Role::Main).model.doubtful_backups;
+        let is_own = |it: &&Backup| !others.contains(&it.path) && !doubtful.contains(&it.path);
+        let own = Vec::from_iter(self.backups.iter().filter(is_own));
+        for (nth, backup) in own.iter().enumerate() {
+            let newer = own[nth + 1..].iter().filter(|it| it.last_seq >= backup.last_seq);
             assert!(newer.count() < COPIES_KEPT, "{} is not pruned: {entries:?}", backup.path);
         }
         let longest = self.backups.iter().map(|backup| backup.last_seq).max();

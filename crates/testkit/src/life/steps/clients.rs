@@ -100,7 +100,10 @@ impl Simulation {
         } else if is_restricted {
             PublishOutcome::Removed
         } else {
-            assert!(!has_prefix(answer, "rate-limited:"), "an honest client gets {answer}");
+            // The model checks whether the write budget or the non-member quota can have run out.
+            let is_throttled = has_prefix(answer, "rate-limited:")
+                && !has_prefix(answer, "rate-limited: this relay ");
+            assert!(!is_throttled, "an honest client gets {answer}");
             PublishOutcome::Rejected
         };
         self.record_arrival(role, number, outcome);
@@ -157,7 +160,7 @@ impl Simulation {
     pub(super) fn client_hoards_memory(&mut self) {
         let key = self.authors.factory.pubkey(OWNER);
         let filters = [
-            json!({"authors": [key], "kinds": [1234]}),
+            json!({"authors": [key], "kinds": [1235]}),
             json!({"#p": [key]}),
             json!({"kinds": [1, 7]}),
         ];

@@ -1,5 +1,7 @@
 //! Simulation steps for a move to a new machine. Both machines send their copies to one directory.
 
+pub(super) mod branches;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -11,6 +13,7 @@ use super::backups::{BACKUPS, Backup, COPIES_KEPT};
 use super::restores::OldStore;
 use crate::life::Simulation;
 use crate::life::relay::Role;
+use crate::life::setup::Purpose;
 
 const OFF_SITE: &str = "off-site";
 const OLD_MACHINE: &str = "old-machine";
@@ -18,6 +21,10 @@ const OLD_MACHINE: &str = "old-machine";
 impl Simulation {
     /// Must run at the start of a round. Returns the copies that are off site, oldest first.
     pub(in crate::life) fn operator_moves(&mut self) -> Vec<Backup> {
+        let has_invitations = self.setup.purpose == Purpose::Private;
+        if has_invitations {
+            self.run_ok(Role::Main, "admin createclaim");
+        }
         self.operator_backs_up();
         self.log_step("the relay moves to a new machine");
         let mut copies = self.backups.clone();
@@ -40,6 +47,10 @@ impl Simulation {
         copies.push(last.clone());
         let old = self.pick(&[OldStore::Missing, OldStore::Fresh]);
         self.restore_over(old, &last, Some((OFF_SITE, &copies)));
+        if has_invitations {
+            let open = self.run_ok(Role::Main, "admin listclaims").stdout;
+            assert_eq!(open.trim(), "", "an invitation from the backup is still open");
+        }
         self.remove_dir(BACKUPS);
         self.backups.clear();
         copies
@@ -52,6 +63,7 @@ impl Simulation {
         let sent = newest.path.replace(BACKUPS, OFF_SITE);
         self.transfer(&newest.path, &sent, false);
         let stale = copies.last().filter(|last| last.last_seq < newest.last_seq).cloned();
+        let has_grown = stale.is_some();
         copies.push(newest.clone());
         if let Some(stale) = stale.filter(|_| self.rng.random()) {
             self.log_step("the old machine's schedule still runs");
@@ -61,13 +73,7 @@ impl Simulation {
             copies.push(stale);
         }
 
-        if !newest.model.stored.is_empty() {
-            let flags = "--db other --set relay.urls=wss://other.example";
-            self.run_ok(Role::Main, &format!("import /dev/null {flags}"));
-            self.run_ok(Role::Main, &format!("backup other-backup {flags}"));
-            self.stop(Role::Main, Signal::TERM);
-            self.check_restore_is_refused("other-backup", "--merge-other-relay");
-        }
+        self.check_other_relays_stay_apart(&newest, has_grown);
         let old = self.pick(&[OldStore::Intact, OldStore::Missing, OldStore::Fresh]);
         self.restore_over(old, &newest, Some((OFF_SITE, &copies)));
     }

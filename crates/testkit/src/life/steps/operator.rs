@@ -201,6 +201,10 @@ impl Simulation {
 
     pub(super) fn operator_upgrades(&mut self) {
         let role = self.random_running_node();
+        self.upgrade(role);
+    }
+
+    pub(super) fn upgrade(&mut self, role: Role) {
         self.log_step(format_args!("{role:?} is upgraded"));
         let mut client = self.connect(role, self.publisher_login());
         let report = self.run_ok(role, "upgrade");

@@ -7,6 +7,7 @@ use rand::RngExt;
 use rustix::process::Signal;
 
 use super::backups::{BACKUPS, Backup};
+use super::moves::branches::OTHER_BACKUP;
 use crate::life::Simulation;
 use crate::life::events::EventIndex;
 use crate::life::relay::Role;
@@ -67,12 +68,21 @@ impl Simulation {
         self.stop(Role::Main, Signal::TERM);
         let mut source = backup.path.as_str();
         if let Some((dir, copies @ [.., latest])) = dir {
-            if copies.iter().all(|copy| copy.last_seq <= latest.last_seq) {
-                source = dir;
-            } else {
+            let is_superseded = |copy: &Backup| {
+                copy.last_seq <= latest.last_seq && latest.model.known_backups.contains(&copy.path)
+            };
+            let doubtful = &self.relay(Role::Main).model.doubtful_backups;
+            if !copies.iter().all(is_superseded) {
                 self.check_restore_is_refused(dir, "name the one to restore");
+            } else if !copies.iter().any(|copy| doubtful.contains(&copy.path)) {
+                source = dir;
             }
         }
+        let copies = dir.map_or(&self.backups[..], |(_, copies)| copies);
+        let longer = copies.iter().filter(|copy| copy.last_seq > backup.last_seq);
+        let longer = longer.filter(|copy| backup.model.known_backups.contains(&copy.path));
+        let longer = Vec::from_iter(longer.map(|copy| copy.path.clone()));
+        self.model(Role::Main).doubtful_backups.extend(longer);
         self.log_step(format_args!("restore {source} over a store that is {old:?}"));
         if matches!(old, OldStore::Missing | OldStore::Fresh) {
             self.lose_store(old);
@@ -122,6 +132,9 @@ impl Simulation {
         self.remove_dir("main");
         self.model(Role::Main).lose_store();
         self.is_guest_allowed = false;
+        if self.machine.dir.path(OTHER_BACKUP).exists() {
+            self.check_restore_is_refused(OTHER_BACKUP, "--merge-other-relay");
+        }
         if old == OldStore::Fresh {
             self.start(Role::Main);
             self.clients_publish();
