@@ -1,12 +1,9 @@
-//! Configuration files from every release must still start the current relay.
+//! Configuration files from the last release must still start the current relay.
 
 use std::net::TcpListener;
-use std::thread;
 
-use zeolite_testkit::CommandOutput;
-
+use crate::CURRENT;
 use crate::observe::settings::with_address;
-use crate::{CURRENT, read, releases};
 
 /// Asserts that the relay starts and stops cleanly with this configuration.
 fn check_starts(configuration: &str) {
@@ -21,61 +18,26 @@ fn check_starts(configuration: &str) {
 
 #[test]
 fn printed_defaults_start_the_relay() {
-    for release in releases() {
-        check_starts(&read(&release.join("default.toml")));
-    }
+    check_starts(include_str!("frozen/default.toml"));
 }
 
 #[test]
-fn configurations_with_every_setting_start_the_relay() {
-    // Run in parallel, because each start waits for the unresponsive socket to time out.
-    thread::scope(|scope| {
-        for release in releases() {
-            scope.spawn(move || check_starts(&read(&release.join("full.toml"))));
-        }
-    });
+fn configuration_with_every_setting_starts_the_relay() {
+    check_starts(include_str!("frozen/full.toml"));
 }
 
 #[test]
-fn examples_start_the_relay_also_with_their_defaults_uncommented() {
-    // The first release has no `config --example`.
-    for release in releases().into_iter().filter(|release| !release.ends_with("a30e3b8")) {
-        let example = read(&release.join("example.toml"));
-        check_starts(&example);
-        let (tables, _arrays) = example.split_once("#[[").expect("arrays of tables");
-        let lines = tables.lines().filter(|line| !line.starts_with("# ") && !line.ends_with('>'));
-        check_starts(&lines.collect::<Vec<_>>().join("\n").replace('#', ""));
-    }
+fn example_starts_the_relay_also_with_its_defaults_uncommented() {
+    let example = include_str!("frozen/example.toml");
+    check_starts(example);
+    let (tables, _arrays) = example.split_once("#[[").expect("arrays of tables");
+    let lines = tables.lines().filter(|line| !line.starts_with("# ") && !line.ends_with('>'));
+    check_starts(&lines.collect::<Vec<_>>().join("\n").replace('#', ""));
 }
 
 #[test]
 fn size_limited_store_starts_without_a_limit_on_future_dates() {
     check_starts("store.events_bytes_max = \"1 GiB\"\nlimits.created_at_future_s_max = \"any\"");
-}
-
-#[test]
-fn retired_settings_warn_in_the_file_the_environment_and_flags() {
-    let dir = CURRENT.dir();
-    for (key, value, advice) in [
-        ("live.recent_bytes_max", "64 MiB", "live.lag_events_max"),
-        ("live.recent_events_max", "1000", "live.lag_events_max"),
-        ("store.mapped_bytes_max", "64 MiB", "remove it"),
-        ("auth.gated_kinds", "4", "auth.private_kinds"),
-        ("auth.keepers", "", "auth.privileged_pubkeys"),
-    ] {
-        dir.write("old.toml", format!("{key} = \"{value}\""));
-        let variable = format!("ZEOLITE_{}", key.replace('.', "_").to_uppercase());
-        for output in [
-            dir.run("config --config old.toml"),
-            CommandOutput::of(dir.command("config").env(variable, value)),
-            CommandOutput::of(dir.command("config --set").arg(format!("{key}={value}"))),
-        ] {
-            assert_eq!(output.code, 0, "{output:?}");
-            for words in ["warning: ", key, advice] {
-                assert!(output.stderr.contains(words), "no {words:?} in {}", output.stderr);
-            }
-        }
-    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Snapshots a release's interface into `frozen/COMMIT`, using the binaries built from that commit:
+//! Snapshots a release's interface into `frozen`, using the binaries built from that commit:
 //! `just freeze-release COMMIT DIR_OF_PROGRAMS`.
 
 mod observe;
@@ -23,20 +23,14 @@ fn main() -> anyhow::Result<()> {
     ensure!(justfile.code == 0, "read the justfile of {commit}: {}", justfile.stderr);
 
     let interface = observe::interface(binaries, &justfile.stdout);
-    let mut files = vec![
+    let files = [
         ("interface.txt", interface.into_iter().map(|line| line + "\n").collect()),
         ("default.toml", binaries.dir().ok("config").stdout),
         ("full.toml", observe::settings::full_configuration(binaries)),
+        ("example.toml", binaries.dir().ok("config --example").stdout),
     ];
-    let example = binaries.dir().run("config --example");
-    if example.code == 0 {
-        files.push(("example.toml", example.stdout));
-    }
 
-    let snapshot_dir =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/frozen").join(commit);
-    fs::create_dir_all(&snapshot_dir)
-        .with_context(|| format!("create {}", snapshot_dir.display()))?;
+    let snapshot_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases/frozen");
     for (name, text) in files {
         fs::write(snapshot_dir.join(name), text).with_context(|| format!("write {name}"))?;
     }

@@ -43,6 +43,7 @@ pub(super) fn observe(binaries: Binaries, interface: &mut Interface) {
     observe_mirror(binaries, &dir, &relay, interface);
     observe_methods(&dir, &relay, &mut factory, interface);
     add_routes("zeolite-relay", &relay, interface);
+    add_routes("zeolite-relay", &relay.monitor(), interface);
     interface.add_json_fields("NIP-11", "", &relay.document());
     let health = body(&relay.get("/health", "")).trim().to_owned();
     interface.add(format!("text zeolite-relay /health: {health}"));
@@ -50,7 +51,7 @@ pub(super) fn observe(binaries: Binaries, interface: &mut Interface) {
         relay.find_metric("zeolite_retention_removed_total{rule=\"archive\"}").is_some()
     });
     eventually("a collector that judges its people has reported its findings", || {
-        let metrics = relay.get("/metrics", "");
+        let metrics = relay.metrics();
         let has_finding = |cause| metrics.contains(&format!("cause=\"{cause}\""));
         !metrics.contains("\nzeolite_mirror_people_unread{")
             || ["person_unread", "private_kinds"].into_iter().all(has_finding)
@@ -152,9 +153,9 @@ fn add_routes(program: &str, server: &RelayEndpoint, interface: &mut Interface) 
 
 fn add_metrics(program: &str, server: &RelayEndpoint, interface: &mut Interface) {
     eventually("the series of mirrors exist", || {
-        server.get("/metrics", "").contains("\nzeolite_mirror_events_total{")
+        server.metrics().contains("\nzeolite_mirror_events_total{")
     });
-    for line in body(&server.get("/metrics", "")).lines() {
+    for line in body(&server.metrics()).lines() {
         if let Some(name_and_type) = line.strip_prefix("# TYPE ") {
             interface.add(format!("metric-type {program} {name_and_type}"));
         } else if let Some((series, _)) = line.rsplit_once(' ').filter(|_| !line.starts_with('#')) {
