@@ -111,6 +111,28 @@ fn node_that_is_catching_up_loses_no_leave_and_no_removal() {
         Vec::from_iter(cluster.await_agreement().members.into_keys()),
         [people_factory().pubkey(0)]
     );
+    for node in 0..3 {
+        eventually("the code is closed", || {
+            cluster.run(node, "admin listclaims").trim().is_empty()
+        });
+    }
+}
+
+#[test]
+fn removal_closes_the_code_on_every_node_but_not_the_code_of_a_later_invitation() {
+    let mut cluster = Cluster::new(None, PRIVATE_SETTINGS).started();
+    let code = cluster.create_code(0);
+    cluster.assert_joins(1, 0, &code);
+    cluster.run(2, &format!("admin unallowpubkey {}", people_factory().pubkey(0)));
+    for node in 0..3 {
+        let answer = join(&cluster[node].url, 0, &code).unwrap();
+        assert!(answer.starts_with("restricted: "), "node {node}: {answer}");
+    }
+    let later = cluster.create_code(0);
+    cluster.assert_joins(1, 0, &later);
+    cluster.replace(2);
+    cluster.await_agreement();
+    cluster.assert_joins(2, 1, &later);
 }
 
 #[test]
@@ -222,24 +244,20 @@ fn non_member_quota_applies_on_every_node_and_exempts_member_group_messages() {
 
     let member = factory.pubkey(0);
     let mut non_member = authenticate(&cluster[0].url, 1).unwrap();
-    // The quota fits 17 gift wraps. Let all nodes catch up before eviction starts.
-    for key in 101..119 {
-        let draft = factory.draft(key).kind(1059).at(now()).tag(&["p", &member]);
-        let wrap = draft.content(&content).build();
-        non_member.publish(&wrap);
-        if key == 116 {
-            let has = |node| cluster.ids(node).contains(&id_of(&wrap));
-            eventually("the other nodes follow", || has(1) && has(2));
-        }
-    }
+    let mut wrap = |key| {
+        factory.draft(key).kind(1059).at(now()).tag(&["p", &member]).content(&content).build()
+    };
+    let wraps: Vec<_> = (101..119).map(&mut wrap).collect();
+    let accepted = Vec::from_iter(wraps.iter().filter(|it| non_member.try_publish(it).unwrap().0));
+    assert_eq!(accepted.len(), 9, "one sender gets half of the quota");
     let draft = factory.draft(141).kind(1059).at(now() - 86_400).tag(&["p", &member]);
     let dated_back = draft.build();
     for node in 0..3 {
-        let removed = "zeolite_retention_removed_total{rule=\"strangers\"}";
-        eventually("the quota holds", || {
-            cluster[node].find_metric(removed).is_some_and(|events| events > 0)
-                && cluster[node].metric("zeolite_stored_bytes") < quota + 100_000
+        eventually("every node counts them, and not the member's message", || {
+            (quota / 2..quota / 2 + 60_000)
+                .contains(&cluster[node].metric("zeolite_stranger_bytes"))
         });
+        assert!(accepted.iter().all(|wrap| cluster.ids(node).contains(&id_of(wrap))));
     }
     // Gift wraps are backdated, so a member's new wrap must be accepted despite its age.
     authenticate(&cluster[0].url, 0).unwrap().publish(&dated_back);

@@ -182,7 +182,7 @@ fn corpus_arrives_on_another_node() {
     let count = env_number("CLUSTER_EVENTS");
     let corpus = String::from_utf8(zstd::decode_all(CORPUS).unwrap()).unwrap();
     let events = corpus.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
-    let public = events.filter(|event| event["kind"] != 4 && event["kind"] != 1059);
+    let public = events.filter(|event| [4, 1059, 30_078].iter().all(|kind| event["kind"] != *kind));
     let events: Vec<_> = public.take(count.unwrap_or(50)).collect();
     let measure = |name: &str, nats: Option<&Nats>| {
         let cluster = Cluster::new(nats, "").started();

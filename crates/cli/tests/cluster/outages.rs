@@ -11,7 +11,7 @@ impl Cluster {
         let series = format!("zeolite_problem{{condition=\"{condition}\"");
         let value = if is_raised { " 1" } else { " 0" };
         eventually(&format!("{condition} on node {node} is{value}"), || {
-            let metrics = self[node].get("/metrics", "");
+            let metrics = self[node].metrics();
             metrics.lines().any(|line| line.starts_with(&series) && line.ends_with(value))
         });
     }

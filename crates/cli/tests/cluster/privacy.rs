@@ -121,3 +121,14 @@ fn node_with_an_explicitly_empty_list_of_private_kinds_keeps_working() {
     cluster.await_health(2, "ok");
     cluster.await_events(2, &cluster.import_note());
 }
+
+/// The explicit list is also what a node of release 0.2.4 announces.
+#[test]
+fn nodes_that_differ_only_about_application_data_stay_healthy_and_replicate() {
+    let nats = Nats::started();
+    let mut cluster = started_with(nats.as_ref(), "--set auth.private_kinds=4,1059,21059");
+    cluster.restart(0, "");
+    let notes = cluster.import_note();
+    cluster.await_events(2, &notes);
+    (0..3).for_each(|node| cluster.await_health(node, "ok"));
+}

@@ -107,10 +107,13 @@ fn check_member_gift_wraps_survive_replacing_all_nodes(nats: Option<&Nats>) {
     }
     let mut non_member = cluster[0].client();
     non_member.challenge();
-    non_member.publish_all(&of_stranger);
+    let accepted =
+        of_stranger.iter().filter(|it| non_member.try_publish(it).expect("an OK").0).count();
+    assert!(accepted < 17, "{accepted}");
     for node in 0..3 {
         eventually("the quota applies to the non-member", || {
-            cluster[node].metric("zeolite_stranger_bytes") > 0 && cluster.ids(node).len() <= 50 + 17
+            cluster[node].metric("zeolite_stranger_bytes") > 0
+                && cluster.ids(node).len() == 50 + accepted
         });
         assert!(cluster.ids(node).is_superset(&ids_of(&of_member)));
     }
@@ -133,21 +136,32 @@ fn check_node_replaced_during_a_flood_keeps_the_history(nats: Option<&Nats>, sen
     let mut cluster = Cluster::new(nats, "[store]\nevents_bytes_max = '1 MiB'\nretention_s = 1");
     let mut factory = Factory::new(1);
     let mut note = |key, at, bytes| factory.draft(key).at(at).padded_to(bytes).build();
-    let start = now() - 20 * DAY;
+    let start = now() - 22 * DAY;
     let history: Vec<_> =
-        (0..300).map(|nth| note(nth % 20, start + nth as u64 * 3_600, 1_900)).collect();
+        (0..470).map(|nth| note(nth % 20, start + nth as u64 * 3_600, 1_900)).collect();
     let flood: Vec<_> =
         (0..260).map(|nth| note(100 + nth, now() - nth as u64 * 7_919 % DAY, 10_000)).collect();
     cluster.dir.write_lines("history", &history);
     (0..3).for_each(|node| _ = cluster.run(node, "import history"));
     cluster = cluster.started();
-    cluster[1].client().publish_all(&flood[..sent_before]);
+    let send = |cluster: &Cluster, node: usize, events: &[serde_json::Value]| {
+        let mut client = cluster[node].client();
+        for event in events {
+            client.try_publish(event).expect("an answer");
+        }
+    };
+    send(&cluster, 1, &flood[..sent_before]);
 
     cluster.kill(0);
     std::fs::remove_dir_all(cluster.dir.path("0")).expect("its store");
     cluster.start(0);
     cluster.await_health(0, "ok");
-    cluster[1].client().publish_all(&flood[sent_before..]);
+    // Each node in turn gets the flood, once it has what the one before it accepted.
+    for node in [1, 0, 2] {
+        send(&cluster, node, &flood[sent_before..]);
+        let accepted = &cluster.ids(node) & &ids_of(&flood);
+        eventually("it is replicated", || (0..3).all(|it| cluster.ids(it).is_superset(&accepted)));
+    }
     let last = note(0, now(), 1_000);
     cluster[1].client().publish(&last);
     eventually("the node has caught up and fits its limit", || {
@@ -169,4 +183,34 @@ fn node_replaced_during_a_flood_keeps_the_history() {
 fn node_replaced_during_a_flood_keeps_the_history_with_nats() {
     let Some(nats) = Nats::started() else { return };
     check_node_replaced_during_a_flood_keeps_the_history(Some(&nats), 200);
+}
+
+#[test]
+fn flood_to_all_nodes_at_once_leaves_half_of_the_history() {
+    let cluster = Cluster::new(None, "[store]\nevents_bytes_max = '4 MiB'\nretention_s = 1");
+    let mut factory = Factory::new(1);
+    let mut note = |key, at| factory.draft(key).at(at).padded_to(3_800).build();
+    let start = now() - 1_000 * 5_000;
+    let history: Vec<_> = (0..950).map(|nth| note(nth % 20, start + nth as u64 * 5_000)).collect();
+    let flood: Vec<_> = (0..1_200).map(|nth| note(100 + nth, now())).collect();
+    cluster.dir.write_lines("history", &history);
+    (0..3).for_each(|node| _ = cluster.run(node, "import history"));
+    let cluster = cluster.started();
+    let accepted = std::thread::scope(|scope| {
+        let senders = [0, 1, 2].map(|node| {
+            let (mut client, part) = (cluster[node].client(), &flood[node * 400..][..400]);
+            scope.spawn(move || {
+                Vec::from_iter(part.iter().filter(|it| client.try_publish(it).unwrap().0).cloned())
+            })
+        });
+        senders.map(|sender| sender.join().unwrap()).concat()
+    });
+    for node in 0..3 {
+        eventually("the node has every accepted event, and fits its limit", || {
+            cluster.ids(node).is_superset(&ids_of(&accepted))
+                && cluster[node].metric("zeolite_stored_bytes") <= 4 << 20
+        });
+        let kept = cluster.ids(node).intersection(&ids_of(&history)).count();
+        assert!(kept >= history.len() / 2, "{kept} notes are left");
+    }
 }

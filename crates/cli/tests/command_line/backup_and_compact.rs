@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use zeolite_testkit::{CommandOutput, Factory, eventually, id_of};
+use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually, id_of};
 
 use crate::support::{PUBKEY, TIME, admin, test_dir};
 
@@ -66,7 +66,7 @@ fn copies_include_events_bans_and_state_files() {
 fn copies_include_unknown_files_but_not_nested_copies() {
     let dir = test_dir();
     dir.ok("import --db store");
-    let names = ["relay.key", "consumers/indexer.cursor", "notes/of/the operator.bin"];
+    let names = ["public-ids.txt", "consumers/indexer.cursor", "notes/of/the operator.bin"];
     for name in names {
         let path = dir.path("store").join(name);
         fs::create_dir_all(path.parent().expect("a directory")).expect("it can be made");
@@ -139,4 +139,29 @@ fn compact_drops_tombstones_of_banned_deletion_spam_but_keeps_real_ones() {
     dir.ok(&format!("admin --db copy unbanpubkey {}", factory.pubkey(0)));
     let (is_stored, reason) = copy.client().try_publish(&note).unwrap();
     assert!(!is_stored && reason.contains("deleted"), "{reason}");
+}
+
+#[test]
+fn copy_that_restore_would_refuse_is_kept_and_exits_with_3() {
+    let defects: [fn(&TestDir); 2] = [
+        |dir| dir.write("store/moderation.json", "{"),
+        |dir| {
+            let mut file = fs::read(dir.path("store/data.mdb")).expect("a store");
+            let at = file.windows(9).position(|bytes| bytes == b"to damage").expect("the note");
+            file[at] ^= 1;
+            dir.write("store/data.mdb", file);
+        },
+    ];
+    for defect in defects {
+        let dir = test_dir();
+        dir.write_lines("note", &[Factory::new(90).note(0, TIME, "to damage")]);
+        dir.ok("import note --db store");
+        defect(&dir);
+        for command in ["backup", "compact"] {
+            let ran = dir.run(&format!("{command} {command} --db store"));
+            assert!(ran.code == 3 && ran.stderr.contains("the copy is kept"), "{ran:?}");
+            assert!(dir.path(command).join("data.mdb").exists());
+            assert_eq!(dir.run(&format!("restore {command} --db new")).code, 1);
+        }
+    }
 }

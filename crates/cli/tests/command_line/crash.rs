@@ -95,10 +95,15 @@ impl Publisher {
     }
 }
 
-/// Excludes ephemeral events, which aren't stored, and expired ones, which get an early `OK`.
+/// Excludes ephemeral events, which aren't stored, and those that get an early `OK`: expired ones, and
+/// requests to vanish from other relays.
 fn is_acknowledged_in_order(event: &Value) -> bool {
     let kind = event["kind"].as_u64().expect("a kind");
-    !(20_000..30_000).contains(&kind) && !event["tags"].to_string().contains("expiration")
+    let tags = event["tags"].to_string();
+    let is_for_other_relays = kind == 62
+        && !tags.contains("ALL_RELAYS")
+        && !tags.to_lowercase().contains(Universe::OWN_URL);
+    !(20_000..30_000).contains(&kind) && !tags.contains("expiration") && !is_for_other_relays
 }
 
 /// Also checks that replaced, deleted and vanished events stay gone, and that `check` passes.

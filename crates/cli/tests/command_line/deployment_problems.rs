@@ -15,9 +15,7 @@ fn await_problems(dir: &TestDir, expected: &[&str]) {
         let status = dir.run("status --db db --json").json();
         let problems = status["problems"].as_array().expect("a list").iter();
         let conditions = problems.filter_map(|problem| problem["condition"].as_str());
-        conditions
-            .filter(|it| !["metrics_public", "rate_limits_missing"].contains(it))
-            .eq(expected.iter().copied())
+        conditions.filter(|it| *it != "rate_limits_missing").eq(expected.iter().copied())
     });
 }
 
@@ -59,8 +57,7 @@ fn authenticate(relay: &RelayProcess, keys: &[usize], url: &str) {
 fn serve_personal(dir: &TestDir, flags: &str) -> RelayProcess {
     let owner = Factory::new(1).pubkey(0);
     dir.ok(&format!("init personal --domain {URL} --owner {owner} --from ws://127.0.0.1:1"));
-    let metrics = zeolite_testkit::free_port();
-    dir.serve(&format!("db --config relay.toml --set metrics.listen=127.0.0.1:{metrics} {flags}"))
+    dir.serve(&format!("db --config relay.toml {flags}"))
 }
 
 #[test]
@@ -205,7 +202,7 @@ fn web_ui_shows_100_year_retention_as_unlimited() {
     let dir = test_dir();
     dir.write("lists.toml", "[[retention]]\nkinds = [0, 3]\nage_s_max = '100y'");
     let page = dir.serve("db --config lists.toml").get("/", "");
-    assert!(page.contains("Events of kinds 0, 3: no time limit."));
+    assert!(page.contains("<dd>No time limit.</dd>") && !page.contains("36,500 days"));
 }
 
 #[test]

@@ -115,7 +115,6 @@ fn sample_files() -> Vec<Vec<u8>> {
     let mut samples = vec![
         utf16(&format!("\u{feff}{}", indented.replace('\n', "\r\n")), u16::to_le_bytes),
         gzip(&utf16(&format!("\u{feff}{text}"), u16::to_be_bytes)),
-        utf16(&text, u16::to_le_bytes),
         indented.into_bytes(),
         json!(notes.iter().map(Value::to_string).collect::<Vec<_>>()).to_string().into_bytes(),
         text.replace('\\', "\\\\").into_bytes(),
@@ -176,7 +175,8 @@ fn all_import_modes_give_same_results_and_print_the_destination() {
         ("--db running".to_owned(), "/running\n"),
         (format!("--to {}", remote.url), remote.url.as_str()),
     ] {
-        let ran = dir.ok(&format!("import backup.zip {flags}"));
+        let ran = dir.run(&format!("import backup.zip {flags}"));
+        assert_eq!(ran.code, 3);
         ran.assert_counts(&[("read", 6), ("stored", 5), ("refused", 1)]);
         assert!(ran.stderr.contains("the line has no event (outbox.jsonl:1)"), "{ran:?}");
         assert!(ran.stderr.contains(destination), "{ran:?}");
@@ -429,7 +429,7 @@ fn private_files_of_haven_are_skipped_however_they_are_packed() {
         let stored = dir.ok(&format!("export --db {db}")).json_lines();
         assert_eq!(sorted(stored.iter().map(id_of).collect()), public, "{inputs}");
         assert!(ran.stderr.contains("only to its owner") && ran.stderr.contains("with --private"));
-        assert_eq!(dir.ok(&format!("import {inputs} --private --db {db}")).count("stored"), 2);
+        assert_eq!(dir.run(&format!("import {inputs} --private --db {db}")).count("stored"), 2);
     }
     assert_fails(&dir.run("import private.jsonl --db alone"), "nothing was imported");
 
@@ -455,7 +455,8 @@ fn all_import_modes_list_each_archive_entry_in_the_summary() {
     let _running = dir.serve("running");
     let remote = dir.serve("remote");
     for flags in ["--db stopped", "--db running", &format!("--to {}", remote.url)] {
-        let ran = dir.ok(&format!("import all.tar {flags}"));
+        let ran = dir.run(&format!("import all.tar {flags}"));
+        assert_eq!(ran.code, 3);
         assert_eq!((ran.count("read"), ran.count("stored")), (5, 3), "{ran:?}");
         let listed: Vec<_> = ran.stderr.lines().skip_while(|line| *line != "in all.tar:").collect();
         let expected = [

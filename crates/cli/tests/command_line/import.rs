@@ -32,7 +32,8 @@ fn bad_lines_are_counted_by_reason() {
         note(&mut factory, TIME + 1),
     ];
     dir.write("bad.ndjson", lines.join("\n").as_bytes());
-    let ran = dir.ok("import bad.ndjson --db store");
+    let ran = dir.run("import bad.ndjson --db store");
+    assert_eq!(ran.code, 3);
     ran.assert_counts(&[("read", 9), ("stored", 2), ("refused", 7)]);
     for (reason, places) in [
         ("1 invalid: event id does not match its content", "(line 5)"),
@@ -104,10 +105,10 @@ fn truncated_line_loses_only_its_own_event() {
     let half = lines[10].len() / 2;
     lines[10].truncate(half);
     dir.write("log.ndjson", lines.join("\n").as_bytes());
-    let ran = dir.ok("import log.ndjson --db store");
+    let ran = dir.run("import log.ndjson --db store");
     ran.assert_counts(&[("read", 1000), ("stored", 999), ("refused", 1)]);
     assert!(ran.stderr.contains("1 invalid: the event is cut off (line 11)"), "{}", ran.stderr);
-    assert_eq!(dir.run("import log.ndjson --db store --strict").code, 3);
+    assert_eq!(ran.code, 3);
 }
 
 #[test]

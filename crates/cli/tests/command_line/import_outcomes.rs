@@ -71,8 +71,67 @@ fn policy_lets_a_non_member_delete_only_own_stored_events() {
         dir.write("rules.toml", "policy.authors_only = true");
         dir.ok("import note.ndjson --db store");
         let _relay = is_running.then(|| dir.serve("store"));
-        let ran = dir.ok("import deletions.ndjson --db store --config rules.toml --policy");
+        let ran = dir.run("import deletions.ndjson --db store --config rules.toml --policy");
+        assert_eq!(ran.code, 3);
         ran.assert_counts(&[("read", 2), ("stored", 1), ("refused", 1)]);
         assert!(ran.stderr.contains("only members may write here (line 1)"), "{}", ran.stderr);
+    }
+}
+
+/// Writes `chat.ndjson`, with a plain note, a protected one, and perhaps a forged protected one.
+fn write_chat(dir: &TestDir, has_forgery: bool) {
+    let mut factory = Factory::new(4);
+    let mut events = vec![factory.note(0, TIME, "plain")];
+    events.push(factory.draft(0).at(TIME + 1).tag(&["-"]).build());
+    let mut forged = factory.draft(0).at(TIME + 2).tag(&["-"]).build();
+    forged["sig"] = events[0]["sig"].clone();
+    events.extend(has_forgery.then_some(forged));
+    dir.write_lines("chat.ndjson", &events);
+}
+
+#[test]
+fn members_only_store_keeps_protected_events_and_still_verifies_them() {
+    for (is_running, flags) in [(false, "--config private.toml"), (false, ""), (true, "")] {
+        let dir = test_dir();
+        dir.write("private.toml", "auth.members_only = true\npolicy.authors_only = true");
+        let _relay = Some(dir.serve("store --config private.toml")).filter(|_| is_running);
+        write_chat(&dir, false);
+        let line = format!("import chat.ndjson --db store {flags}");
+        dir.ok(&line).assert_counts(&[("read", 2), ("stored", 2)]);
+        write_chat(&dir, true);
+        let ran = dir.run(&line);
+        ran.assert_counts(&[("read", 3), ("duplicate", 2), ("refused", 1)]);
+        assert_eq!(ran.code, 3);
+    }
+}
+
+#[test]
+fn rejection_exits_with_3_and_names_a_remedy_in_every_mode() {
+    let dir = test_dir();
+    write_chat(&dir, false);
+    let (_running, remote) = (dir.serve("running"), dir.serve("remote"));
+    for (flags, remedy) in [
+        ("--db stopped".to_owned(), "--protected"),
+        ("--db running".to_owned(), "--protected"),
+        (format!("--to {}", remote.url), "a local import"),
+    ] {
+        let ran = dir.run(&format!("import chat.ndjson {flags}"));
+        ran.assert_counts(&[("read", 2), ("stored", 1), ("refused", 1)]);
+        assert!(ran.code == 3 && ran.stderr.contains(remedy), "{ran:?}");
+    }
+}
+
+#[test]
+fn protected_event_that_is_stored_or_expired_is_no_rejection() {
+    for is_running in [false, true] {
+        let dir = test_dir();
+        write_chat(&dir, false);
+        let mut factory = Factory::new(5);
+        let expired = factory.draft(0).at(TIME).tag(&["-"]).tag(&["expiration", "1700000001"]);
+        dir.write_lines("expired.ndjson", &[expired.build()]);
+        let _relay = is_running.then(|| dir.serve("store"));
+        dir.ok("import chat.ndjson --protected --db store");
+        let ran = dir.ok("import chat.ndjson expired.ndjson --db store");
+        ran.assert_counts(&[("read", 3), ("duplicate", 2), ("expired", 1)]);
     }
 }

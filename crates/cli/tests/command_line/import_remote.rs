@@ -142,8 +142,9 @@ fn lost_connections_and_rate_limits_lose_nothing() {
         assert_eq!(answered, 33);
     };
     let (url, relay) = fake_relay(vec![Box::new(break_after_ten), Box::new(slow_at_first)]);
-    let ran = dir.ok(&format!("import notes.ndjson --to {url}"));
+    let ran = dir.run(&format!("import notes.ndjson --to {url}"));
     relay.join().expect("the relay saw what it expected");
+    assert_eq!(ran.code, 3);
     ran.assert_counts(&[("read", 40), ("stored", 10), ("duplicate", 29), ("refused", 1)]);
     assert!(ran.stderr.contains("1 blocked: not here"), "{}", ran.stderr);
 }
@@ -237,7 +238,6 @@ fn events_of_sizes(sizes: impl IntoIterator<Item = usize>) -> Vec<Value> {
 /// Asserts that exactly the events over `limit` were skipped and reported. Returns the other ids.
 #[track_caller]
 fn assert_skipped(ran: &CommandOutput, events: &[Value], limit: usize) -> BTreeSet<String> {
-    assert_eq!(ran.code, 0, "{ran:?}");
     let mut fitting = BTreeSet::new();
     for (at, event) in events.iter().enumerate() {
         let bytes = json!(["EVENT", event]).to_string().len();
@@ -247,6 +247,7 @@ fn assert_skipped(ran: &CommandOutput, events: &[Value], limit: usize) -> BTreeS
     }
     let read = events.len() as u64;
     let stored = fitting.len() as u64;
+    assert_eq!(ran.code, if stored == read { 0 } else { 3 }, "{ran:?}");
     ran.assert_counts(&[("read", read), ("stored", stored), ("refused", read - stored)]);
     fitting
 }
@@ -344,7 +345,7 @@ fn rejection_of_one_event_does_not_affect_others() {
         let (ran, _) = import_into_mock(&events, move |bytes, _| {
             if bytes == 2_000 { reaction() } else { MockResponse::Store }
         });
-        assert_eq!(ran.code, 0, "{ran:?}");
+        assert_eq!(ran.code, 3, "{ran:?}");
         ran.assert_counts(&[("read", 4), ("stored", 2), ("duplicate", 1), ("refused", 1)]);
     }
 }

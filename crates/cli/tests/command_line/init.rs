@@ -82,14 +82,13 @@ fn domain_determines_url_and_listen_address() {
 }
 
 #[test]
-fn relay_without_a_proxy_hides_its_metrics_and_never_trusts_tor() {
+fn relay_without_a_proxy_never_trusts_tor() {
     for (domain, listen) in [("a.onion", "127.0.0.1:7447"), ("a.local", "0.0.0.0:7447")] {
         let dir = test_dir();
         dir.write("relay.toml", "listen = '0.0.0.0:7447'\nclients.trusted_proxies = ['127.0.0.1']");
         dir.ok(&format!("init private --owner {NPUB} --domain {domain} --force"));
         let settings = settings(&dir, "relay.toml");
         assert_eq!(settings["listen"].as_str(), Some(listen));
-        assert!(settings["metrics"]["listen"].as_str().unwrap().starts_with("127.0.0.1:"));
         assert_eq!(settings["clients"].get("trusted_proxies").is_none(), domain == "a.onion");
     }
 }
@@ -104,24 +103,9 @@ fn all_relay_types_can_share_a_host_and_hide_metrics_from_proxies() {
     });
     let relays =
         dirs.each_ref().map(|dir| RelayProcess::start(&mut dir.command("--config relay.toml")));
-    for (dir, relay) in dirs.iter().zip(&relays) {
-        assert!(relay.get("/metrics", "").starts_with("HTTP/1.1 403"));
-        assert!(!relay.log().contains("/metrics is public"));
-        let address = settings(dir, "relay.toml")["metrics"]["listen"].as_str().unwrap().parse();
-        let monitor = zeolite_testkit::RelayEndpoint::new(address.unwrap());
-        assert_eq!(monitor.metric("zeolite_healthy"), 1);
-    }
-}
-
-#[test]
-fn proxied_relay_without_metrics_listen_serves_metrics_with_a_warning() {
-    for setting in ["clients.trusted_proxies=127.0.0.1", "relay.urls=wss://club.example"] {
-        let dir = test_dir();
-        let relay = dir.serve(&format!("store --set {setting}"));
-        assert!(relay.get("/metrics", "").starts_with("HTTP/1.1 200"));
-        for said in [relay.log(), dir.ok("status --db store").stdout] {
-            assert!(said.contains("set metrics.listen"), "{said}");
-        }
+    for relay in &relays {
+        assert!(relay.get("/metrics", "").starts_with("HTTP/1.1 404"));
+        assert_eq!(relay.metric("zeolite_healthy"), 1);
     }
 }
 

@@ -67,6 +67,61 @@ fn invite_link_is_accepted_wherever_a_code_is() {
     assert_eq!(dir.ok("admin --db db listclaims").stdout.trim(), "");
 }
 
+/// Creates a code without a limit on its uses, and lets these authors join with it.
+fn admit(dir: &TestDir, relay: &RelayProcess, authors: &[usize]) -> String {
+    let code = dir.ok("admin --db db createclaim").stdout.trim().to_owned();
+    for author in authors {
+        assert!(join(relay, *author, &code).starts_with("info: welcome"));
+    }
+    code
+}
+
+#[test]
+fn removal_or_ban_closes_the_code_and_says_so() {
+    let dir = test_dir();
+    let mut relay = serve(&dir, "db");
+    let untouched = admit(&dir, &relay, &[]);
+    let key = |author| Factory::new(1).pubkey(author);
+    let mut closed = Vec::new();
+    for (removed, request) in [
+        (1, format!("unallowpubkey {}", key(1))),
+        (2, format!("banpubkey {}", key(2))),
+        (3, format!("unallowpubkey {} {}", key(3), key(4))),
+        (5, format!("banpubkey {} {}", key(5), key(6))),
+    ] {
+        let code = admit(&dir, &relay, &[removed]);
+        let preview = dir.ok(&format!("admin --db db --dry-run {request}")).stdout;
+        assert!(preview.contains("1 invite codes would be closed"), "{request}: {preview}");
+        let said = dir.ok(&format!("admin --db db {request}")).stderr;
+        assert!(said.contains("the invite code that it joined with is closed"), "{said}");
+        assert!(!said.contains(&code), "{said}");
+        closed.push((removed, code));
+    }
+    for _restart in 0..2 {
+        for (removed, code) in &closed {
+            assert!(join(&relay, *removed, code).starts_with("restricted:"));
+            assert!(join(&relay, 9, code).contains("invalid invite code"));
+        }
+        drop(relay);
+        relay = serve(&dir, "db");
+    }
+    assert_eq!(dir.ok("admin --db db listclaims").stdout.trim(), json!(untouched).to_string());
+}
+
+#[test]
+fn key_denied_in_the_configuration_loses_its_code_for_good() {
+    let dir = test_dir();
+    let relay = serve(&dir, "db");
+    let code = admit(&dir, &relay, &[1]);
+    let denied = format!("{CONFIG}policy.authors_denied = ['{}']", Factory::new(1).pubkey(1));
+    for config in [denied.as_str(), CONFIG] {
+        dir.write("a.toml", config);
+        dir.ok("reload --db db");
+        assert!(join(&relay, 2, &code).contains("invalid invite code"));
+    }
+    eventually("the log says so", || relay.log().contains("closed the invite codes"));
+}
+
 #[test]
 fn createclaim_takes_a_lifetime_without_a_code() {
     let dir = test_dir();
@@ -117,6 +172,7 @@ fn members_status_and_metrics_show_who_is_in_and_who_invited_whom() {
     authenticate(&mut factory, 1)
         .publish(&factory.draft(1).kind(0).content(r#"{"name":"Grace"}"#).build());
     dir.ok(&format!("admin --db db banpubkey {}", factory.pubkey(2)));
+    dir.ok("admin --db db createclaim");
     eventually("the signed list has the guest", || {
         let lists = authenticate(&mut factory, 1)
             .query("members", &json!({"kinds": [13_534], "authors": [key], "limit": 1}));

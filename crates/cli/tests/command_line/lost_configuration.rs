@@ -104,7 +104,7 @@ fn embedded_relay_refuses_a_private_store() {
     let mut config = zeolite_relay::config::Config { db: dir.path("store"), ..Default::default() };
     config.listen.set_port(0);
     let error = zeolite_relay::start(config).err().expect("it is refused");
-    assert!(zeolite_relay::data_dir::is_exposure(&error), "{error:#}");
+    assert!(zeolite_relay::cli::data_dir::is_exposure(&error), "{error:#}");
 }
 
 #[test]
@@ -168,7 +168,10 @@ fn reload_and_upgrade_publish_stored_messages_only_with_make_public() {
     dir.write("a.toml", "auth.private_kinds = [78, 30078]");
     for command in ["reload", "upgrade"] {
         let ran = dir.run(&format!("{command} --db store"));
-        assert!(ran.code == 1 && ran.stderr.contains("= [4, 78, 1059, 21059, 30078]"), "{ran:?}");
+        assert!(
+            ran.code == 1 && ran.stderr.contains("= [4, 78, 1059, 1234, 21059, 30078, 31234]"),
+            "{ran:?}"
+        );
         assert!(!anonymous_can_read_dms(&relay));
     }
     dir.write("a.toml", "auth.private_kinds = [78, 30078]\nauth.make_public = true");
@@ -264,7 +267,10 @@ fn formerly_allowlisted_store_warns_until_make_public_is_set() {
     drop(relay);
     assert!(!older.serve("other").log().contains("has members"), "it was open from the start");
     fs::copy(older.path("other/moderation.json"), older.path("store/moderation.json")).unwrap();
-    let personal = dir_with_served_store("policy.authors_only = true");
+    // This is what release 0.2.4 records, whether or not its last run had the restriction.
+    let personal = dir_with_served_store("");
+    let saved = r#"{"members_only":false,"authors_only":true,"private_kinds":[]}"#;
+    personal.write("store/access.json", saved);
     for (dir, words) in [(older, "has members"), (personal, "lets everybody write")] {
         for _ in 0..2 {
             let relay = dir.serve("store");
@@ -274,6 +280,33 @@ fn formerly_allowlisted_store_warns_until_make_public_is_set() {
         let _relay = dir.serve("store");
         assert_eq!(warnings(&dir), "[]");
     }
+}
+
+#[test]
+fn personal_relay_hides_its_activity_and_stays_closed_without_its_configuration() {
+    let dir = test_dir();
+    let flags = format!("--domain a.example --owner {PUBKEY} --from ws://127.0.0.1:1 --db store");
+    dir.ok(&format!("init personal {flags}"));
+    let relay = dir.serve("store --config relay.toml");
+    assert!(!relay.get("/?activity", "").contains("Connections"));
+    dir.ok("backup copy --db store");
+    let configuration = fs::read_to_string(dir.path("relay.toml")).unwrap();
+    dir.write("relay.toml", configuration.replace("authors_only = true", ""));
+    for command in ["reload", "upgrade"] {
+        let ran = dir.run(&format!("{command} --db store"));
+        assert!(ran.code == 1 && ran.stderr.contains("let everybody write"), "{ran:?}");
+    }
+    drop(relay);
+    fs::remove_file(dir.path("relay.toml")).unwrap();
+    fs::remove_file(dir.path("copy/access.json")).unwrap();
+    for db in ["store", "copy"] {
+        assert!(assert_start_fails(&dir, db).contains("policy.authors_only = true"));
+    }
+
+    drop(dir.serve("store --set auth.make_public=true"));
+    let relay = dir.serve("store");
+    relay.client().publish(&Factory::new(1).note(5, TIME, "from a stranger"));
+    assert!(relay.get("/?activity", "").contains("Connections"));
 }
 
 const WEB_OF_TRUST_WARNING: &str = "read all that its members wrote";

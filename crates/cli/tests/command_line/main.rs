@@ -1,6 +1,7 @@
 //! End-to-end tests of `zeolite-relay`: its commands, exit codes and output, on real stores.
 
 mod admin;
+mod app_data;
 mod archive;
 mod auth_across_reload;
 mod backup_and_compact;
@@ -30,12 +31,12 @@ mod invalid_config;
 mod invitations;
 #[cfg(target_os = "linux")]
 mod large_store;
-mod legacy_output_fields;
 mod lmdb_pages;
 mod logs;
 #[cfg(target_os = "linux")]
 mod lone_events;
 mod lost_configuration;
+mod metrics_port;
 mod ownership;
 mod package;
 mod policy_plugin;
@@ -44,6 +45,7 @@ mod released_stores;
 mod reload;
 mod reload_rollback;
 mod repair;
+mod reported_sizes;
 mod restore;
 mod retention;
 mod round_trip;

@@ -46,13 +46,15 @@ fn postdated_events_from_clients_do_not_push_out_all_others() {
     let mut factory = Factory::new(1);
     let mut postdated = |at| factory.draft(1).at(now() + YEAR + at).padded_to(10_000).build();
     let flood: Vec<_> = (0..150).map(&mut postdated).collect();
-    let mut relay = dir.serve(&format!("store {}", LIMITS.replace("1MiB", "9MiB")));
-    relay.client().publish_all(&flood);
+    let mut relay = dir.serve(&format!("store {LIMITS}"));
+    let mut client = relay.client();
+    let accepted = flood.iter().filter(|event| client.try_publish(event).unwrap().0).count();
+    drop(client);
     relay.signal("TERM");
     relay.wait();
     let (past, future) = apply_retention(&dir);
     assert_eq!(past, 50);
-    assert!(future > 20, "only the excess goes, but {future} of 150 are left");
+    assert!(future > 20 && future == accepted, "{future} of {accepted} are left");
 }
 
 #[test]

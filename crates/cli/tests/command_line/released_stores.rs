@@ -119,7 +119,8 @@ fn commands_that_read_work_on_every_format_and_change_nothing() {
         dir.ok("retention --dry-run --db store --set store.events_bytes_max=1GiB");
         let salvaged = dir.export("store --salvage");
         assert_eq!(sorted(salvaged), sorted(lines(&dir, "exported.ndjson")));
-        let line = format!("--from {} --db store --dir both --dry-run --json", upstream.url);
+        let line =
+            format!("--from {} --db store --dir both --private --dry-run --json", upstream.url);
         let mirror = CommandOutput::of(&mut dir.command_of(MIRROR, &line));
         assert_eq!(
             (mirror.code, &mirror.json()["offered_up"]),

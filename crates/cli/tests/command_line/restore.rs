@@ -11,6 +11,7 @@ use crate::released_stores::{released_store, unpack};
 use crate::repair::{all_files, corrupt};
 use crate::support::{TIME, sorted, test_dir};
 
+mod branches;
 mod choice;
 mod failures;
 mod in_place;
@@ -137,7 +138,7 @@ fn deletions_hold_whichever_store_has_them() {
         if with_deletions == "db" {
             delete();
         }
-        let restored = dir.ok("restore backup --db db");
+        let restored = dir.ok("restore backup --db db --merge-other-relay");
         assert_eq!(restored.count(OUTDATED), 4, "{with_deletions} {is_same}: {restored:?}");
         import(&dir, "db", &targets);
         assert_eq!(stored(&dir, "db"), ids_of([&kept]), "{with_deletions} {is_same}");
@@ -155,7 +156,7 @@ fn archives_are_merged_without_vanished_authors() {
     import(&dir, &first, &[&in_backup[..], &[request]].concat());
     import(&dir, &second, &[&in_store[..], &vanishing].concat());
     dir.ok("backup backup --db first");
-    dir.ok(&format!("restore backup --db {second}"));
+    dir.ok(&format!("restore backup --db {second} --merge-other-relay"));
     assert_eq!(stored(&dir, "second --archived"), ids_of([&in_backup[0], &in_store[0]]));
 }
 
@@ -190,7 +191,9 @@ fn store_without_readable_metadata_is_salvaged() {
     import(&dir, "db", &late);
     corrupt(&dir, "db", |_| 0);
     corrupt(&dir, "db", |_| 1);
-    let restored = dir.run("restore backup --db db");
+    // The store's id is lost, so nothing shows whose events it has.
+    assert_eq!(dir.run("restore backup --db db").code, 1);
+    let restored = dir.run("restore backup --db db --merge-other-relay");
     assert_eq!((restored.code, restored.count(ADDED)), (3, 10), "{restored:?}");
     assert_eq!(stored(&dir, "db"), ids_of(early.iter().chain(&late)));
 }

@@ -45,7 +45,7 @@ fn is_accepted(client: &mut WsClient, event: &Value) -> bool {
 
 pub(crate) fn has_problem(relay: &RelayProcess, condition: &str) -> bool {
     let series = format!("zeolite_problem{{condition=\"{condition}\"");
-    let metrics = relay.get("/metrics", "");
+    let metrics = relay.metrics();
     metrics.lines().find(|line| line.starts_with(&series)).expect("a condition").ends_with(" 1")
 }
 

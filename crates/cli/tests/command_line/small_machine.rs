@@ -14,6 +14,7 @@ mod many_cores;
 mod scheduled_backups;
 #[cfg(feature = "search")]
 mod search_index;
+mod stalled_backups;
 mod swaps;
 
 const SERVE: &str = "--listen 127.0.0.1:0 --db store";

@@ -249,7 +249,7 @@ fn metrics_listener_and_web_ui_survive_reload_and_upgrade() {
         );
         dir.ok(&format!("{command} --db db"));
         assert!(relay.get("/", "").contains(&format!("<h1>{name}</h1>")));
-        assert!(relay.get("/metrics", "").starts_with("HTTP/1.1 403"));
+        assert!(relay.get("/metrics", "").starts_with("HTTP/1.1 404"));
         assert_eq!(monitor.metric("zeolite_events_received_total"), events, "{name}");
         monitor.await_metric("zeolite_subscriptions", 1);
         let (metrics, series) =

@@ -55,9 +55,9 @@ fn import_through_relay_has_same_outcomes_as_direct_import() {
     events.push(altered);
     events.push(Factory::new(72).note(0, 4_000_000_000, "from the future"));
     dir.write_lines("all.ndjson", &events);
-    let local = dir.ok("import all.ndjson --db local");
+    let local = dir.run("import all.ndjson --db local");
     let relay = dir.serve("remote");
-    let remote = dir.ok(&format!("import all.ndjson --to {}", relay.url));
+    let remote = dir.run(&format!("import all.ndjson --to {}", relay.url));
     remote.assert_counts(&[
         ("read", 20),
         ("stored", 11),
@@ -78,7 +78,8 @@ fn import_through_relay_has_same_outcomes_as_direct_import() {
 
     // The import must bypass the write policy plugin, which here would reject everything.
     let _relay = dir.serve("running --set policy.plugin=cat");
-    let running = dir.ok("import all.ndjson --db running");
+    let running = dir.run("import all.ndjson --db running");
+    assert_eq!([local.code, remote.code, running.code], [3; 3]);
     let summary =
         |ran: &CommandOutput| ran.stderr.trim_end().rsplit_once('\n').unwrap().0.to_owned();
     assert_eq!(summary(&running), summary(&local));

@@ -20,6 +20,10 @@ fn database_guide_works() {
     fs::create_dir(guide.dir.path("corpus")).expect("a directory");
     guide.dir.write("corpus/sample.ndjson", include_str!("../../../../corpus/sample.ndjson"));
     guide.run_remaining();
+    guide.dir.write_lines("ours", &[factory.draft(1).kind(7).at(now()).build()]);
+    guide.dir.ok("import --db copy ours");
+    let two_way = format!("cargo run -p zeolite-relay --example two_way -- {} ./copy", relay.url);
+    guide.run(&two_way, &["0 downloaded, 1 uploaded"]);
 
     publish(&relay.url, &[factory.note(0, now(), "Good night")]);
     guide.printed.clear();

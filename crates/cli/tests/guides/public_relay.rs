@@ -12,8 +12,6 @@ use crate::support::{Relay, ids_at, publish};
 const NSEC: &str = "nsec1vl029mgpspedva04g90vltkh6fvh240zqtv9k0t9af8935ke9laqsnlfe5";
 pub(crate) const NPUB: &str = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";
 
-const RELEASED_BACKUP_SCRIPTS: &str = include_str!("released_backup_scripts.md");
-
 /// Returns 20 notes by `author`, with the current timestamp.
 pub(crate) fn notes(author: usize, text: &str) -> Vec<Value> {
     let mut factory = Factory::new(1);
@@ -110,40 +108,13 @@ fn monitoring_guide_works() {
 
 #[test]
 fn backup_and_repair_guide_works() {
-    follow_backup_guide(include_str!("../../../../docs/backup.md"));
-}
-
-#[test]
-fn released_backup_and_repair_scripts_work() {
-    follow_backup_guide(RELEASED_BACKUP_SCRIPTS);
-}
-
-fn follow_backup_guide(page: &str) {
     let upstream = Relay::start("");
     let mut guide = with_public_relay(&upstream);
-    guide.load_page(page, &[]);
+    guide.load_page(include_str!("../../../../docs/backup.md"), &[]);
     let [early, late] = [notes(0, "before the backup"), notes(0, "after it")];
     publish(&guide.servers[0].url, &early);
     guide.run_until("Restore");
     publish(&guide.servers[0].url, &late);
     guide.run_remaining();
     assert_eq!(ids_at(&guide.servers[0].url), ids_of(early.iter().chain(&late)));
-}
-
-#[test]
-fn released_cron_script_prunes_old_copies_on_low_disk_but_keeps_the_last() {
-    const JOB: &str = "etc/cron.daily/zeolite-backup";
-    let mut guide = Guide::new(RELEASED_BACKUP_SCRIPTS, &[]).after_installation();
-    guide.run_until("Restore");
-    for (free, command, copies) in [
-        (1000, format!("for day in 1 2 3 4 5 6 7; do {JOB}; done"), 7),
-        (250, JOB.to_owned(), 1),
-        (150, format!("! {JOB}"), 1),
-    ] {
-        guide.mock_command("bin/df", &format!("echo disk 0 0 {free}"));
-        guide.run(&command, &[]);
-        guide.run(&format!("set -- var/backups/zeolite/daily-*; test $# -eq {copies}"), &[]);
-    }
-    guide.run("zeolitectl check --db var/backups/zeolite/daily-*", &[]);
-    guide.run("zeolitectl restore var/backups/zeolite --db elsewhere", &["Restored"]);
 }

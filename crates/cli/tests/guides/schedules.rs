@@ -75,3 +75,14 @@ fn systemd_accepts_the_backup_units() {
     let ran = CommandOutput::of(&mut guide.dir.command_of("systemd-analyze", line));
     assert!(ran.code == 0 && !ran.stderr.contains("zeolite"), "{ran:?}");
 }
+
+/// systemd applies drop-ins in the order of their file names, whichever directory they are in.
+#[test]
+fn drop_ins_apply_from_general_to_specific_and_before_those_of_systemctl_edit() {
+    let names = |dir: &str| {
+        let entries = fs::read_dir(format!("{UNITS}/{dir}")).unwrap();
+        Vec::from_iter(entries.map(|entry| entry.unwrap().file_name()))
+    };
+    let order = [names("zeolite-.service.d"), names("zeolite-backup.service.d")].concat();
+    assert!(order.is_sorted() && order.iter().all(|name| name < "override.conf"), "{order:?}");
+}

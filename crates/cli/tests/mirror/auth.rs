@@ -91,10 +91,13 @@ fn mirror_between_two_relays_authenticates_at_both() {
     from.add_events(&events);
     let keys = Mirror::new();
     let key = key_file(&keys, 0o600);
-    let ran = mirror_between(&from.url, &into.url, &format!("--once --auth-key-file {key}"));
+    let flags = format!("--once --auth-key-file {key}");
+    let ran = mirror_between(&from.url, &into.url, &flags);
+    assert!(ran.code == 1 && ran.stdout.contains("add --private"), "{ran:?}");
+    assert!(into.ids().is_empty());
+    let ran = mirror_between(&from.url, &into.url, &format!("{flags} --private"));
     assert_eq!(ran.code, 0, "{ran:?}");
     assert_eq!(into.ids(), ids_of(&events));
-    assert!(ran.stderr.contains("including members-only events"), "{ran:?}");
 }
 
 #[test]

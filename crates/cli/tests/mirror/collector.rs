@@ -9,6 +9,7 @@ pub(crate) mod harness;
 mod live;
 mod multiple_upstreams;
 pub(crate) mod people;
+mod protected;
 mod rejections;
 mod reports;
 mod restarts;

@@ -165,7 +165,7 @@ fn reload_keeps_an_unchanged_collector_connected_and_stops_a_removed_one() {
     collecting.reload("");
     home.await_metric("zeolite_connections", 0);
     assert!(!collecting.relay.log().contains("did not end in time"), "{}", collecting.relay.log());
-    let metrics = collecting.relay.get("/metrics", "");
+    let metrics = collecting.relay.metrics();
     assert!(metrics.contains("zeolite_mirror_people{mirror=\"people\"} NaN"), "{metrics}");
 }
 
@@ -226,7 +226,7 @@ fn series_and_log_with(relays: usize) -> (BTreeSet<String>, String) {
     );
     assert_eq!(relay.metric("zeolite_mirror_people{mirror=\"people\"}"), relays as u64);
     assert!(relay.metric("zeolite_mirror_bytes_total{mirror=\"people\",direction=\"down\"}") > 0);
-    let metrics = relay.get("/metrics", "");
+    let metrics = relay.metrics();
     let series = metrics.lines().filter(|line| line.starts_with("zeolite_mirror_"));
     let names = series.filter_map(|line| Some(line.rsplit_once(' ')?.0.to_owned()));
     (names.collect(), relay.log())

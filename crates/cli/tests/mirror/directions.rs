@@ -150,7 +150,7 @@ fn locked_store_fails_with_advice() {
     reports.next().expect("a report").expect("it is text");
     let held = mirror.run(&relay.url, "--once");
     assert_eq!(held.code, 1, "{held:?}");
-    for word in ["in use by process", "[[mirror]]", "reload"] {
+    for word in ["in use by process", "a second zeolite-mirror", "again"] {
         assert!(held.stderr.contains(word), "{held:?}");
     }
     // SIGTERM shuts a live mirror down gracefully.

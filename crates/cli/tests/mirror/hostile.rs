@@ -24,7 +24,7 @@ fn secrets_and_control_characters_are_not_shown() {
     let host = upstream.url.trim_start_matches("ws://");
     let relay = Relay::start(&format!("[[mirror]]\nurl = \"{url}\"\nmode = \"negentropy\"\n"));
     eventually("the refusal is in the log", || relay.log().contains("alert"));
-    let (page, log, metrics) = (relay.get("/", ""), relay.log(), relay.get("/metrics", ""));
+    let (page, log, metrics) = (relay.get("/", ""), relay.log(), relay.metrics());
     assert!(page.contains(host) && metrics.contains(host), "{page}");
     assert!(!page.contains("alert(1)"), "an upstream could repeat its secret: {page}");
     let ran = Mirror::new().run(&url, "--once --mode negentropy");

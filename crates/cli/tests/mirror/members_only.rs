@@ -188,7 +188,7 @@ fn embedded_relay_republishes_if_told_to() {
     let mut loaded = config::load_without_environment(Some(&path("a.toml")), &[], &[]).unwrap();
     loaded.config.db = path("db");
     loaded.config.listen.set_port(0);
-    let (addr, _relay) = zeolite_relay::start_with(loaded.config, loaded.extra).unwrap();
+    let (addr, _relay) = zeolite_relay::start(loaded.config).unwrap();
     eventually("the posts are public", || ids_at(&format!("ws://{addr}")) == ids_of(&posts));
 }
 

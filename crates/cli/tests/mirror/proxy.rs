@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use zeolite_mirror::{Connection, Proxy};
 use zeolite_testkit::{CommandOutput, TestDir, eventually};
 
+use crate::running_relay::Site;
 use crate::support::{BASE, Mirror, Relay, ids_at, mirror_between, notes, publish};
 use crate::tcp_server::{RequestHead, TcpServer, block_on, connect, connector, forward, respond};
 
@@ -135,7 +136,7 @@ fn proxy_setting_is_used_and_its_password_is_never_shown() {
     let relay = Relay::start(&(table("a", CREDENTIALS) + &table("b", "me:SECRET")));
     eventually("the events arrive", || ids_at(&relay.url).len() == EVENT_COUNT);
     eventually("the refusal is logged", || relay.log().contains("refuses the login"));
-    for shown in [relay.log(), relay.get("/", ""), relay.get("/metrics", "")] {
+    for shown in [relay.log(), relay.get("/", ""), relay.metrics()] {
         assert!(!shown.contains("SECRET") && !shown.contains("p%40ss"), "{shown}");
     }
 }
@@ -154,6 +155,20 @@ fn into_bypasses_the_proxy_if_only_the_destination_is_loopback() {
 }
 
 #[test]
+fn running_relay_uses_the_proxy_variables_of_the_command() {
+    let upstream = filled_relay();
+    let proxy = socks_proxy(&upstream);
+    let site = Site::running("log = 'trace'");
+    let mut command = site.command("ws://hidden.onion", "--once --json");
+    command.env_clear().env("ALL_PROXY", format!("socks5://{CREDENTIALS}@{}", proxy.addr));
+    let ran = CommandOutput::of(&mut command);
+    assert!(ran.code == 0 && ran.json()["stored"] == EVENT_COUNT, "{ran:?}");
+    assert_only_target(&proxy, "hidden.onion:80");
+    let log = site.relay().log();
+    assert!(!log.contains("p%40ss") && !log.contains("p@ss"), "{log}");
+}
+
+#[test]
 fn import_uses_the_proxy_from_the_environment() {
     let relay = Relay::start("");
     let proxy = socks_proxy(&relay);
@@ -162,6 +177,18 @@ fn import_uses_the_proxy_from_the_environment() {
     let line = "import events.ndjson --to ws://hidden.onion";
     let ran = run_with_variable(&dir, line, "ALL_PROXY", &format!("socks5://{}", proxy.addr));
     assert_eq!((ran.code, ids_at(&relay.url).len()), (0, EVENT_COUNT), "{ran:?}");
+}
+
+/// A `.onion` name cannot be reached directly, so it arrives only if the proxy is used.
+#[test]
+fn proxy_variable_of_the_other_scheme_is_used_rather_than_none() {
+    let relay = filled_relay();
+    let proxy = socks_proxy(&relay);
+    let (line, value) =
+        ("--from ws://hidden.onion --db db --once", format!("socks5://{}", proxy.addr));
+    let ran = run_with_variable(&Mirror::new().0, line, "HTTPS_PROXY", &value);
+    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_only_target(&proxy, "hidden.onion:80");
 }
 
 #[test]

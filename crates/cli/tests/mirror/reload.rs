@@ -9,8 +9,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use zeolite_testkit::{
-    Factory, RelayEndpoint, RelayProcess, TestDir, eventually, id_of, ids_of, now,
-    skips_without_loopback_range,
+    Factory, RelayProcess, TestDir, eventually, id_of, ids_of, now, skips_without_loopback_range,
 };
 
 use crate::fake_relay::{Behaviour, FakeRelay};
@@ -21,7 +20,6 @@ const UNLIMITED: &str = "query.default_limit = 'unlimited'\nquery.max_limit = 'u
 /// A relay whose configuration the test changes.
 struct ReloadableRelay {
     process: RelayProcess,
-    metrics: RelayEndpoint,
     dir: TestDir,
 }
 
@@ -30,7 +28,7 @@ impl ReloadableRelay {
         let dir = TestDir::new(env!("CARGO_BIN_EXE_zeolite-relay"));
         dir.write("a.toml", format!("{UNLIMITED}{config}"));
         let process = dir.serve("db --config a.toml");
-        Self { metrics: RelayEndpoint::new(process.addr), process, dir }
+        Self { process, dir }
     }
 
     /// Serves metrics on `taken`'s port at another IP address, and returns that setting too. A
@@ -40,7 +38,7 @@ impl ReloadableRelay {
         let address = SocketAddr::from(([127, 0, 0, 97], port));
         let setting = format!("metrics.listen = '{address}'\n");
         let relay = Self::start(&format!("{setting}{config}"));
-        (Self { metrics: RelayEndpoint::new(address), ..relay }, setting)
+        (relay, setting)
     }
 
     fn configure(&self, config: &str) {
@@ -53,11 +51,11 @@ impl ReloadableRelay {
     }
 
     fn await_live(&self, name: &str) {
-        self.metrics.await_metric(&format!("zeolite_mirror_live{{mirror=\"{name}\"}}"), 1);
+        self.process.await_metric(&format!("zeolite_mirror_live{{mirror=\"{name}\"}}"), 1);
     }
 
     fn connections(&self, name: &str) -> u64 {
-        self.metrics.metric(&format!("zeolite_mirror_connections_total{{mirror=\"{name}\"}}"))
+        self.process.metric(&format!("zeolite_mirror_connections_total{{mirror=\"{name}\"}}"))
     }
 
     /// Publishes a new note, and waits until it has been uploaded to all `upstreams`.
@@ -189,7 +187,7 @@ fn reload_affects_only_changed_added_and_removed_mirrors() {
     }
     assert_eq!((relay.connections("kept"), kept.message_count("NEG-OPEN")), (1, comparisons));
     assert_eq!(ids_at(&removed.url), Ids::new());
-    let metrics = relay.process.get("/metrics", "");
+    let metrics = relay.process.metrics();
     assert!(metrics.contains("zeolite_mirror_live{mirror=\"removed\"} NaN"), "{metrics}");
 }
 
@@ -205,7 +203,7 @@ fn unnamed_mirrors_of_one_host_stay_connected_when_reordered() {
     });
     let relay = ReloadableRelay::start(&tables.concat());
     let live_names = || {
-        let metrics = relay.process.get("/metrics", "");
+        let metrics = relay.process.metrics();
         let names = metrics.lines().filter_map(|line| {
             line.strip_prefix("zeolite_mirror_live{mirror=\"")?.strip_suffix("\"} 1")
         });

@@ -36,7 +36,9 @@ fn events_past_their_retention_are_not_mirrored() {
     assert_eq!(relay.metric("zeolite_retention_removed_total{rule=\"1\"}"), 0, "nothing came in");
 }
 
-const SIZE_LIMIT_CONFIG: &str = "[store]\nevents_bytes_max = '1 MiB'\nretention_s = 1\n";
+/// The write budget applies to mirrors, but not to the tests' clients.
+const SIZE_LIMIT_CONFIG: &str =
+    "[clients]\nexempt = ['127.0.0.1']\n[store]\nevents_bytes_max = '1 MiB'\nretention_s = 1\n";
 
 /// Notes of 100 kB, a second apart. Ten fit within `SIZE_LIMIT_CONFIG`.
 fn large_notes(from: u64, count: u64) -> Vec<Value> {
@@ -86,27 +88,7 @@ fn initial_sync_that_does_not_fit_names_a_limit_that_does() {
     eventually("the relay warns", || relay.log().contains("initial sync does not fit"));
 }
 
-#[test]
-fn flood_mirrored_without_a_size_limit_is_later_evicted_before_history() {
-    let mut factory = Factory::new(1);
-    let mut note = |author, at| factory.draft(author).at(at).padded_to(50_000).build();
-    let now = now();
-    let history: Vec<_> = (1..=16).map(|days| note(0, now - days * 86_400)).collect();
-    let flood: Vec<_> = (0..60).map(|seconds| note(1, now - seconds)).collect();
-    let with_limit = "--once --set store.events_bytes_max=1MiB";
-    let upstream = Relay::start("");
-    publish(&upstream.url, &history);
-    let mirror = Mirror::new();
-    mirror.ok(&upstream.url, with_limit);
-    publish(&upstream.url, &flood);
-    mirror.ok(&upstream.url, "--once");
-    mirror.ok(&without_negentropy(&[]).url, with_limit);
-    let kept = mirror.ids();
-    assert!(kept.len() <= 21, "{} events exceed the limit", kept.len());
-    assert!(kept.is_superset(&ids_of(&history)));
-}
-
-/// Notes of 10 kB, newest first, three a day. Most have their own author, so a burst of them looks like a flood.
+/// Notes of 10 kB, newest first, three a day. Most have their own author, as in a flood.
 fn notes_by_new_authors(count: u64) -> Vec<Value> {
     let (mut factory, now) = (Factory::new(2), now());
     let note = |at: u64| {
@@ -122,7 +104,7 @@ fn holds_the_newest(kept: &Ids, events: &[Value]) -> bool {
 }
 
 #[test]
-fn backfill_after_a_limit_or_rule_is_relaxed_is_not_taken_for_a_flood() {
+fn backfill_after_a_limit_or_rule_is_relaxed_is_not_rationed() {
     const RELAXED: &str = "store.events_bytes_max = '2 MiB'\n";
     let events = notes_by_new_authors(400);
     let upstream = Relay::start("");
@@ -141,14 +123,11 @@ fn backfill_after_a_limit_or_rule_is_relaxed_is_not_taken_for_a_flood() {
         mirror.0.write("a.toml", RELAXED);
         mirror.ok(&upstream.url, &format!("--once --config a.toml {flags}"));
         assert!(holds_the_newest(&mirror.ids(), &events), "{strict:.80} {flags}");
-        // Only events from the network can be taken for a flood later.
-        let journal = std::fs::read_to_string(mirror.0.path("db/eviction.json")).expect("a file");
-        assert!(!journal.contains("network"), "{strict:.80} {flags}: {journal}");
     }
 }
 
 #[test]
-fn backfill_after_a_reload_raises_the_limit_is_not_taken_for_a_flood() {
+fn backfill_after_a_reload_raises_the_limit_is_not_rationed() {
     let events = notes_by_new_authors(400);
     let upstream = Relay::start("");
     publish(&upstream.url, &events);
@@ -163,17 +142,24 @@ fn backfill_after_a_reload_raises_the_limit_is_not_taken_for_a_flood() {
 }
 
 #[test]
-fn evicted_flood_does_not_displace_the_history_when_the_limit_is_raised() {
+fn flood_that_was_kept_out_stays_out_of_resyncs_and_backfills() {
     let history = notes_by_new_authors(80);
     let (mut factory, now) = (Factory::new(3), now());
     let spam = |seconds| factory.draft(0).at(now - seconds).padded_to(50_000).build();
     let flood: Vec<_> = (0..100).map(spam).collect();
     let upstream = Relay::start("");
     let mirror = Mirror::new();
-    for (events, limit) in [(&history[..], "1MiB"), (&flood, "1MiB"), (&[], "2MiB")] {
+    for (events, flags) in [
+        (&history[..], "1MiB"),
+        (&flood, "1MiB"),
+        (&[], "1MiB --full"),
+        (&[], "2MiB"),
+        (&[], "2MiB --full"),
+    ] {
         publish(&upstream.url, events);
-        mirror.ok(&upstream.url, &format!("--once --set store.events_bytes_max={limit}"));
-        assert!(mirror.ids().is_superset(&ids_of(&history)), "{limit}");
+        mirror.run(&upstream.url, &format!("--once --set store.events_bytes_max={flags}"));
+        assert!(mirror.ids().is_superset(&ids_of(&history[..55])), "{flags}");
+        assert!(mirror.ids().intersection(&ids_of(&flood)).count() < 15, "{flags}");
     }
 }
 
@@ -182,7 +168,6 @@ fn history_returns_when_the_spam_that_displaced_it_is_deleted() {
     let history = notes(75, BASE, 20);
     let upstream = without_negentropy(&history);
     let relay = mirror_of(&upstream.url, SIZE_LIMIT_CONFIG);
-    // Date the spam just after the history, so that it isn't detected as a flood.
     publish(&relay.url, &large_notes(BASE + 1_000, 11));
     eventually("the history is gone", || ids_at(&relay.url).is_disjoint(&ids_of(&history)));
     relay.command(&format!("delete {{\"since\":{}}}", BASE + 1_000));

@@ -36,7 +36,7 @@ fn both_verifiers_reject_only_the_forgery() {
 
         let importer = Mirror::new();
         importer.0.write_lines("events", &events);
-        importer.relay(&format!("import events --db db {flag}"));
+        assert_eq!(importer.try_relay(&format!("import events --db db {flag}")).code, 3);
         assert_eq!(importer.ids(), valid, "{name}: from a file");
 
         let (url, person) = (&upstream.url, &events[0]["pubkey"]);

@@ -77,7 +77,7 @@ fn relay_commands_recognise_a_store_locked_by_a_mirror() {
         assert!(ran.code == 1 && ran.stderr.contains("zeolite-mirror is using it"), "{ran:?}");
     }
     let in_use = format!("in use by process {}", mirror.pid());
-    for command in ["import", r#"delete {"kinds":[1]}"#, "serve --listen 127.0.0.1:0"] {
+    for command in ["import", r#"delete {"kinds":[1]}"#] {
         let ran = dir.run(&format!("{command} --db db"));
         assert!(ran.code == 1 && ran.stderr.contains(&in_use), "{ran:?}");
     }

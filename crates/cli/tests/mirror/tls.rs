@@ -12,6 +12,7 @@ use tokio_rustls::TlsAcceptor;
 use zeolite_mirror::{Connection, Connector, RelayAddress};
 use zeolite_testkit::{CommandOutput, PATIENCE, skips_without};
 
+use crate::running_relay::Site;
 use crate::support::{BASE, Mirror, Relay, notes, publish};
 use crate::tcp_server::{block_on, connect, connect_error};
 
@@ -62,6 +63,18 @@ fn an_upstream_behind_tls_is_mirrored_if_it_is_trusted() {
     let missing = doubting.run(&url, "--once --ca missing.pem");
     assert_ne!(missing.code, 0, "{missing:?}");
     assert!(missing.stderr.contains("missing.pem"), "{missing:?}");
+}
+
+#[test]
+fn running_relay_trusts_the_certificates_of_the_command() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let relay = Relay::start("");
+    let site = Site::running("");
+    let url = runtime.block_on(start_tls_proxy(&relay.url, &site.caller.path("ca.pem")));
+    site.summary(&url, "--ca ca.pem");
+    let ran = CommandOutput::of(site.command(&url, "--once").env("SSL_CERT_FILE", "ca.pem"));
+    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(site.sync(&url, "--once").code, 1);
 }
 
 /// A relay that serves TLS with `cert.pem` and `key.pem` from the mirror's directory.

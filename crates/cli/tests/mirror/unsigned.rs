@@ -43,8 +43,8 @@ fn mirror_and_import_upload_only_signed_events() {
         assert_eq!(upstream.metric("zeolite_events_received_total"), 1);
 
         application.relay("export --db db --out all.ndjson");
-        let imported = application.relay(&format!("import all.ndjson --to {}", upstream.url));
-        assert_eq!(imported.count("refused"), 2);
+        let imported = application.try_relay(&format!("import all.ndjson --to {}", upstream.url));
+        assert_eq!((imported.code, imported.count("refused")), (3, 2));
         assert_eq!(upstream.metric("zeolite_events_received_total"), 2);
     }
 }
@@ -89,7 +89,7 @@ fn running_relay_admits_no_unsigned_event_from_a_trusted_source() {
     let path = other.0.path("all.ndjson");
     application.relay(&format!("export --db db --out {}", path.display()));
     let _relay = serve(&other, "");
-    other.relay("import all.ndjson --no-verify --db db").assert_counts(&[
+    other.try_relay("import all.ndjson --no-verify --db db").assert_counts(&[
         ("read", 3),
         ("stored", 1),
         ("refused", 2),

@@ -20,7 +20,6 @@ const REQUESTS_PER_ROUND: usize = 8;
 /// Rounds use a sliding window of this many users, so that later rounds can't mask a lost update.
 const PEOPLE_PER_ROUND: usize = 6;
 
-const CODE: &str = "code-that-stays-valid";
 const LEAKED_CODE: &str = "code-that-is-revoked";
 const ROLE: &str = "helper";
 
@@ -70,6 +69,11 @@ fn has_leaked_code(person: usize) -> bool {
     person.is_multiple_of(5)
 }
 
+/// Each of the others has a code of their own, because a ban closes it.
+fn own_code(person: usize) -> String {
+    format!("code-of-person-{person}")
+}
+
 impl Request {
     fn random(rng: &mut TestRng, round: usize) -> Self {
         let person = round + rng.random_range(0..PEOPLE_PER_ROUND);
@@ -92,7 +96,7 @@ impl Request {
         };
         let answer = match self {
             Self::Join(person) if has_leaked_code(person) => join(&node.url, person, LEAKED_CODE),
-            Self::Join(person) => join(&node.url, person, CODE),
+            Self::Join(person) => join(&node.url, person, &own_code(person)),
             Self::Leave(person) => leave(&node.url, person),
             Self::Ban(person) => return administer(format!("banpubkey {}", key(person))),
             Self::Assign(person) => {
@@ -229,7 +233,9 @@ fn assert_race_converges(nats: Option<&Nats>, rng: &mut TestRng) {
     // Raise the wrong-code limit: all users share one IP, and many will use the revoked code.
     let config = format!("{PRIVATE_SETTINGS}\nwrong_codes_per_min = 1000");
     let mut cluster = Cluster::new(nats, &config).started();
-    cluster.run(0, &format!("admin createclaim {CODE}"));
+    for person in (0..rounds() + PEOPLE_PER_ROUND).filter(|it| !has_leaked_code(*it)) {
+        cluster.run(0, &format!("admin createclaim {}", own_code(person)));
+    }
     cluster.run(1, &format!("admin createclaim {LEAKED_CODE}"));
     cluster.run(2, &format!("admin createrole {ROLE}"));
 

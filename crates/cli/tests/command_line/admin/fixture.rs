@@ -76,8 +76,13 @@ impl PrivateRelay {
 
     #[track_caller]
     pub(super) fn join(&self, person: usize) {
+        self.join_with(person, CODE);
+    }
+
+    #[track_caller]
+    pub(super) fn join_with(&self, person: usize, code: &str) {
         let request =
-            Factory::new(1).draft(person).kind(28_934).at(now()).tag(&["claim", CODE]).build();
+            Factory::new(1).draft(person).kind(28_934).at(now()).tag(&["claim", code]).build();
         let (_, text) = self.connect_with_challenge().0.try_publish(&request).expect("an answer");
         assert!(text.starts_with("info: welcome"), "{text}");
     }

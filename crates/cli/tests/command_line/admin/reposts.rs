@@ -73,9 +73,9 @@ fn reposts_of_banned_note_are_blocked_on_publish_and_import() {
             let (is_accepted, text) = relay.client().try_publish(event).unwrap();
             assert!(!is_accepted && text.starts_with("blocked:"), "{text}");
         }
-        assert_eq!(dir.ok("import all --db store").count("stored"), unaffected.len() as u64);
+        assert_eq!(dir.run("import all --db store").count("stored"), unaffected.len() as u64);
         drop(relay);
-        assert_eq!(dir.ok("import all --policy --db store").count("stored"), 0);
+        assert_eq!(dir.run("import all --policy --db store").count("stored"), 0);
         // An offline import without `--policy` ignores bans, so the next start must purge these.
         assert_eq!(dir.ok("import all --db store").count("stored"), banned.len() as u64);
         let relay = dir.serve("store");

@@ -80,6 +80,7 @@ fn each_method_reports_its_change_and_is_idempotent() {
             request_for("unallowpubkey", ALLOWED),
             "off the list of allowed keys, so it is no longer a",
         ),
+        (format!("deleteclaim {CODE}"), "nobody else can join"),
         (request_for("unallowpubkey", INVITED), "invitation has ended"),
         (request_for("allowpubkey", NON_MEMBER), "the key is a member"),
         ("editrole mod Moderator".into(), "are replaced"),
@@ -100,7 +101,6 @@ fn each_method_reports_its_change_and_is_idempotent() {
         ("changerelayname ours".into(), "overrides relay.name"),
         ("changerelaydescription ours".into(), "overrides relay.description"),
         ("changerelayicon https://relay.example/icon.png".into(), "overrides relay.icon"),
-        (format!("deleteclaim {CODE}"), "nobody else can join"),
         (format!("revokeclaim {CODE}"), "codes revoked: 1; members removed: 0"),
     ] {
         rows.push((request.clone(), 0, words));

@@ -119,6 +119,7 @@ fn member_removal_survives_truncated_stale_edited_or_missing_members_file() {
 #[test]
 fn last_member_record_applies_without_trailing_newline() {
     let mut fixture = PrivateRelay::start();
+    let code = fixture.ok("createclaim").stdout;
     fixture.ok(&format!("unallowpubkey {}", key(INVITED)));
     let whole = read_file(&fixture, MEMBERS_FILE);
     for text in [whole.clone(), format!("\u{feff}{}", whole.replace('\n', "\r\n"))] {
@@ -128,7 +129,7 @@ fn last_member_record_applies_without_trailing_newline() {
         fixture.serve();
         assert!(!fixture.can_read(INVITED), "{text}");
         // Appending a new record must not overwrite the unterminated last line.
-        fixture.join(NON_MEMBER);
+        fixture.join_with(NON_MEMBER, code.trim());
         fixture.kill();
         remove_backup_copies(&fixture);
         fixture.serve();
@@ -143,8 +144,9 @@ fn last_member_record_applies_without_trailing_newline() {
 #[test]
 fn errors_never_advise_deleting_a_corrupt_file_that_has_no_backup() {
     let fixture = PrivateRelay::start();
+    let code = fixture.ok("createclaim").stdout;
     fixture.ok(&format!("unallowpubkey {}", key(INVITED)));
-    fixture.join(NON_MEMBER);
+    fixture.join_with(NON_MEMBER, code.trim());
     remove_backup_copies(&fixture);
     for (file, from, to, advice) in [
         (MEMBERS_FILE, "leave", "le#ve", "do not delete it"),

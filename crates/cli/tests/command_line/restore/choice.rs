@@ -127,14 +127,14 @@ fn later_decisions_must_be_redone_unless_the_store_has_them() {
     fs::remove_file(dir.path("no-events/data.mdb")).unwrap();
     for (db, must_redo) in [("db", false), ("missing", true), ("fresh", true), ("no-events", true)]
     {
-        let stderr = dir.ok(&format!("restore backup --db {db}")).stderr;
+        let stderr = dir.ok(&format!("restore backup --db {db} --merge-other-relay")).stderr;
         assert!(stderr.contains("The backup was made on "), "{db}: {stderr}");
         assert_eq!(stderr.contains("Redo any bans"), must_redo, "{db}: {stderr}");
     }
 }
 
 /// The flags for the store `db` of the relay at `HOST.example`.
-fn relay(db: &str, host: &str) -> String {
+pub(super) fn relay(db: &str, host: &str) -> String {
     format!("{db} --set relay.urls=wss://{host}.example")
 }
 
@@ -166,7 +166,7 @@ fn replacement_and_move_need_no_flag() {
     dir.ok(&format!("backup copy --db {}", relay("db", "chess")));
     import(&dir, "replacement", &notes(0, 5..6));
     drop(dir.serve("unused"));
-    for (db, host) in [("replacement", "CHESS"), ("db", "renamed"), ("unused", "renamed")] {
+    for (db, host) in [("replacement", "CHESS"), ("db", "renamed"), ("unused", "chess")] {
         dir.ok(&format!("restore copy --db {}", relay(db, host)));
     }
 }
@@ -179,9 +179,17 @@ fn right_backup_is_not_merged_into_a_wrong_one_that_was_restored_first() {
         dir.ok(&format!("backup {name}-copy --db {}", relay(name, name)));
     }
     let db = relay("new", "choir");
-    let wrong = dir.ok(&format!("restore chess-copy --db {db}"));
-    assert!(wrong.stderr.contains("The backup is of wss://chess.example"), "{wrong:?}");
-    assert_fails(&dir, &format!("restore choir-copy --db {db}"), "--merge-other-relay");
+    assert_fails(
+        &dir,
+        &format!("restore chess-copy --db {db}"),
+        "this relay is wss://choir.example",
+    );
+    dir.ok("backup nameless-copy --db chess");
+    for wrong in ["chess-copy --merge-other-relay", "nameless-copy"] {
+        dir.ok(&format!("restore {wrong} --db {db}"));
+        assert_fails(&dir, &format!("restore choir-copy --db {db}"), "move new aside");
+        fs::remove_dir_all(dir.path("new")).unwrap();
+    }
 }
 
 #[test]
@@ -204,10 +212,61 @@ fn displaced_lists_of_collected_people_are_archived() {
         import(&dir, "lost", std::slice::from_ref(in_backup));
         dir.ok("backup backup --db lost");
         import(&dir, "db", std::slice::from_ref(in_store));
-        dir.ok("restore backup --db db --config own.toml");
+        dir.ok("restore backup --db db --config own.toml --merge-other-relay");
         import(&dir, "lost --config own.toml", std::slice::from_ref(in_store));
         for db in ["db", "lost"] {
             assert_eq!(stored(&dir, &format!("{db} --archived")), ids_of([&full]), "{db}");
         }
     }
+}
+
+#[test]
+fn copy_of_an_unused_replacement_store_does_not_count() {
+    let dir = test_dir();
+    import(&dir, "lost", &notes(0, 0..5));
+    dir.ok("backup copies --keep 7 --db lost");
+    drop(dir.serve("plain"));
+    let club = dir.serve("club --set invites.enabled=true --set policy.authors_only=true");
+    zeolite_testkit::eventually("the relay signs an event", || !dir.export("club").is_empty());
+    drop(club);
+    for db in ["plain", "club"] {
+        dir.ok(&format!("backup copies --keep 7 --db {db}"));
+    }
+    for db in ["plain", "club"] {
+        dir.ok(&format!("restore copies --db {db}"));
+        assert!(stored(&dir, db).is_superset(&stored(&dir, "lost")), "{db}");
+    }
+}
+
+fn edit_label(dir: &TestDir, copy: &str, edit: impl FnOnce(&mut Value)) {
+    let path = format!("{copy}/backup.json");
+    let mut label =
+        serde_json::from_slice(&fs::read(dir.path(&path)).expect("a label")).expect("JSON");
+    edit(&mut label);
+    dir.write(&path, label.to_string());
+}
+
+#[test]
+fn text_from_a_backup_cannot_forge_a_line() {
+    const FORGED: &str = "\n  forged (events: 999)";
+    let (dir, _) = backed_up();
+    import(&dir, "other", &notes(1, 0..1));
+    dir.ok("backup copies/a --db db");
+    dir.ok("backup copies/b --db other");
+    edit_label(&dir, "copies/a", |label| {
+        label["urls"] = json!([format!("wss://a.example/{FORGED}")])
+    });
+    edit_label(&dir, "backup", |label| label["files"][FORGED] = json!(1));
+    fs::rename(dir.path("copies/b"), dir.path(&format!("copies/b{FORGED}"))).unwrap();
+    for source in ["copies", "copies/a", "backup"] {
+        let ran = dir.run(&format!("restore {source} --db {}", relay("other", "b")));
+        assert!(ran.code == 1 && !ran.stderr.contains(FORGED), "{ran:?}");
+    }
+}
+
+#[test]
+fn oversized_label_is_refused() {
+    let (dir, _) = backed_up();
+    edit_label(&dir, "backup", |label| label["padding"] = json!(" ".repeat(4 << 20)));
+    assert_fails(&dir, "restore backup --db new", "exceeds the limit of 4 MiB");
 }

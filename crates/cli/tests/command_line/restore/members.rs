@@ -33,11 +33,18 @@ impl<'a> Club<'a> {
     }
 
     fn invite(&self, person: usize) -> &Self {
-        let code = self.dir.ok(&format!("admin --db {} createclaim", self.db)).stdout;
-        let mut factory = Factory::new(1);
-        let request = factory.draft(person).kind(28_934).at(now()).tag(&["claim", code.trim()]);
-        assert!(self.relay.client().try_publish(&request.build()).expect("a response").0);
+        assert!(self.admits(person, &self.new_code()));
         self
+    }
+
+    fn new_code(&self) -> String {
+        self.dir.ok(&format!("admin --db {} createclaim", self.db)).stdout.trim().to_owned()
+    }
+
+    fn admits(&self, person: usize, code: &str) -> bool {
+        let mut factory = Factory::new(1);
+        let request = factory.draft(person).kind(28_934).at(now()).tag(&["claim", code]);
+        self.relay.client().try_publish(&request.build()).expect("a response").0
     }
 
     fn back_up(&self, name: &str) -> &Self {
@@ -84,7 +91,7 @@ fn fresh_store_adds_its_members_and_bans_to_the_backups() {
     drop(fresh);
 
     for run in 0..2 {
-        let restored = dir.ok("restore backup --db fresh --config club.toml");
+        let restored = dir.ok("restore backup --db fresh --config club.toml --merge-other-relay");
         assert!(run > 0 || restored.count(ADDED) > 0);
         assert!(stored(&dir, "fresh").is_superset(&ids_of([&early])));
         let club = Club::start(&dir, "fresh");
@@ -191,7 +198,7 @@ fn banned_authors_events_return_only_once_the_ban_is_lifted() {
 fn stricter_privacy_applies_whichever_store_has_it() {
     let private = [
         "auth.members_only = true\npolicy.authors_only = true",
-        "auth.private_kinds = [4, 1059, 30078]",
+        "auth.private_kinds = [4, 1059, 30024]",
     ];
     for (config, private_db) in private.iter().flat_map(|it| [(it, "backed-up"), (it, "db")]) {
         let dir = test_dir();
@@ -201,7 +208,7 @@ fn stricter_privacy_applies_whichever_store_has_it() {
             import(&dir, &format!("{db} {flags}"), &notes(author, 0..3));
         }
         dir.ok("backup backup --db backed-up");
-        let restored = dir.run("restore backup --db db");
+        let restored = dir.run("restore backup --db db --merge-other-relay");
         assert!(restored.code == 3 && restored.stderr.contains("will not start"), "{restored:?}");
         let started = RelayProcess::try_start(&mut dir.command("--listen 127.0.0.1:0 --db db"));
         assert!(started.err().unwrap().contains("auth.make_public"), "{config} {private_db}");
@@ -274,8 +281,46 @@ fn copies_that_went_their_own_ways_keep_the_changes_of_both() {
         let club = Club::start(&dir, source);
         club.admin("allowpubkey", 1).admin("unbanpubkey", 3).admin("banpubkey", 5);
         back_up(club.admin("unallowpubkey", 0), "last");
-        dir.ok("restore last --db new");
+        dir.ok("restore last --db new --merge-other-relay");
         let club = Club::start(&dir, "new");
         assert_eq!((club.members(), club.banned()), (vec![1, 2, 4], vec![5]), "{source}");
     }
+}
+
+#[test]
+fn open_invitations_are_closed_and_listed_only_if_their_later_fate_is_unknown() {
+    let dir = test_dir();
+    let club = Club::start(&dir, "db");
+    let code = club.new_code();
+    club.invite(0).back_up("backup");
+    drop(club);
+    let own_code = Club::start(&dir, "fresh").new_code();
+    dir.write_private("cluster.key", "17".repeat(32));
+    dir.write("node.toml", "[cluster]\nnodes = ['ws://127.0.0.1:9']\nkey_file = 'cluster.key'");
+    for (db, flags, is_closed) in [
+        ("db", "", false),
+        ("lost", "", true),
+        ("fresh", "--merge-other-relay", true),
+        ("node", "--config node.toml", false),
+    ] {
+        let restored = dir.run(&format!("restore backup --db {db} {flags}"));
+        assert_eq!(
+            (restored.code, restored.stderr.contains(&code)),
+            (0, is_closed),
+            "{restored:?}"
+        );
+        let club = Club::start(&dir, db);
+        assert_eq!(club.members(), [0], "{db}");
+        assert_eq!(club.admits(1, &code), !is_closed, "{db}");
+        assert_eq!(club.admits(2, &own_code), db == "fresh", "{db}");
+    }
+}
+
+#[test]
+fn store_with_only_a_member_is_in_use() {
+    let (dir, _) = super::backed_up();
+    let relay = dir.serve("other");
+    dir.ok(&format!("admin --db other allowpubkey {}", key(0)));
+    drop(relay);
+    super::failures::assert_fails(&dir, "restore backup --db other", "--merge-other-relay");
 }

@@ -8,6 +8,9 @@ use crate::support::test_dir;
 
 const LIMIT: &str = "--set store.events_bytes_max=1MiB --set store.retention_s=1";
 
+/// Lifts the write budget for the test's clients.
+const EXEMPT: &str = "--set clients.exempt=127.0.0.1";
+
 /// Simulates a small disk with a small LMDB map.
 const SMALL_MAP_FLAGS: &str = "--set store.map_bytes=16MiB --set store.head_bytes_max=1MiB";
 
@@ -49,12 +52,19 @@ fn await_under_limit(relay: &RelayProcess) {
     });
 }
 
-/// Publishes events and ignores rejections, which are expected below the eviction watermark.
-fn try_publish_all(relay: &RelayProcess, events: &[Value]) {
+/// Publishes events, and returns those that were accepted.
+fn try_publish_all(relay: &RelayProcess, events: &[Value]) -> Vec<Value> {
     let mut client = relay.client();
-    for event in events {
-        client.try_publish(event).expect("an answer");
-    }
+    events.iter().filter(|event| client.try_publish(event).expect("an answer").0).cloned().collect()
+}
+
+/// A store that is nearly full of imported history.
+fn store_with_history() -> (TestDir, Vec<Value>) {
+    let dir = test_dir();
+    let history = history_events(500);
+    dir.write_lines("history", &history);
+    dir.ok("import history --db db");
+    (dir, history)
 }
 
 fn await_problem(dir: &TestDir, condition: &str) {
@@ -67,18 +77,78 @@ fn flood_from_fresh_keys_leaves_half_of_the_history_and_shows_in_status() {
     let history = history_events(500);
     let relay = dir.serve(&format!("db {LIMIT}"));
     relay.client().publish_all(&history);
-    relay.client().publish_all(&flood_events(&json!([]), |_| now()));
+    let accepted = try_publish_all(&relay, &flood_events(&json!([]), |_| now()));
     await_under_limit(&relay);
     assert!(count_stored(&dir, "db", &history) >= 250);
-    await_problem(&dir, "flood_evicted");
+    assert_eq!(count_stored(&dir, "db", &accepted), accepted.len());
+    assert_eq!(relay.metric("zeolite_write_budget_rejected_total"), 260 - accepted.len() as u64);
+    await_problem(&dir, "write_budget_spent");
+    await_problem(&dir, "MiB\\\" would fit them");
+}
+
+#[test]
+fn rejected_flood_is_not_delivered_and_regular_users_still_get_through() {
+    let (dir, history) = store_with_history();
+    let relay = dir.serve(&format!("db {LIMIT}"));
+    let mut reader = relay.client();
+    reader.query("live", &json!({"kinds": [1], "since": now() - 60}));
+    let mut factory = Factory::new(1);
+    let mut flood = flood_events(&json!([]), |_| now());
+    // Small notes use up what the large ones leave.
+    flood.extend((500..600).map(|key| factory.note(key, now(), "")));
+    let accepted = try_publish_all(&relay, &flood);
+    let mut client = relay.client();
+    let (_, text) = client.try_publish(&flood[359]).unwrap();
+    assert!(text.starts_with("rate-limited: this relay is receiving more"), "{text}");
+
+    let note = factory.note(1, now(), "from a regular");
+    client.publish(&note);
+    for event in accepted.iter().chain([&note]) {
+        reader.expect(json!(["EVENT", "live", event]));
+    }
+    let regular = factory.pubkey(2);
+    client.publish(&factory.draft(900).kind(1059).at(now()).tag(&["p", &regular]).build());
+    let mut deletion = |author, target: &Value| {
+        let draft = factory.draft(author).kind(5).at(now());
+        draft.tag(&["e", target["id"].as_str().unwrap()]).build()
+    };
+    assert!(
+        !client.try_publish(&deletion(SPAMMER + 1, &history[499])).unwrap().0,
+        "it removes nothing"
+    );
+    client.publish(&deletion(SPAMMER, &accepted[0]));
+}
+
+#[test]
+fn deleting_a_flood_frees_the_budget_at_once() {
+    let (dir, _) = store_with_history();
+    let relay = dir.serve(&format!("db {LIMIT}"));
+    let flood = flood_events(&json!([]), |_| now());
+    assert!(try_publish_all(&relay, &flood[..100]).len() < 50);
+    await_under_limit(&relay);
+    await_problem(&dir, "write_budget_spent");
+    dir.ok("admin deleteeventsfrom 127.0.0.1 --db db");
+    relay.client().publish_all(&flood[100..121]);
+    eventually("it is over", || !dir.run("status --db db").stdout.contains("write_budget_spent"));
+}
+
+#[test]
+fn quarter_of_the_limit_from_new_users_is_accepted_and_kept() {
+    let (dir, _) = store_with_history();
+    let relay = dir.serve(&format!("db {LIMIT}"));
+    let mut factory = Factory::new(1);
+    let note =
+        |at: usize| factory.draft(SPAMMER + at % 100).at(now()).content(&at.to_string()).build();
+    let notes = Vec::from_iter((0..900).map(note));
+    let accepted = try_publish_all(&relay, &notes);
+    await_under_limit(&relay);
+    assert_eq!(count_stored(&dir, "db", &accepted), accepted.len());
+    assert_eq!(accepted.len(), notes.len());
 }
 
 #[test]
 fn backdated_flood_leaves_half_of_the_history_across_a_kill() {
-    let dir = test_dir();
-    let history = history_events(500);
-    dir.write_lines("history", &history);
-    dir.ok("import history --db db");
+    let (dir, history) = store_with_history();
     let flood = flood_events(&json!([]), |at| now() - at * 7_919 % (20 * DAY));
     for part in flood.chunks(flood.len().div_ceil(scaled(13) as usize)) {
         let relay = dir.serve(&format!("db {LIMIT}"));
@@ -91,10 +161,7 @@ fn backdated_flood_leaves_half_of_the_history_across_a_kill() {
 
 #[test]
 fn flood_through_a_mirror_leaves_half_of_the_history_and_is_not_fetched_again_after_a_reload() {
-    let dir = test_dir();
-    let history = history_events(500);
-    dir.write_lines("history", &history);
-    dir.ok("import history --db db");
+    let (dir, history) = store_with_history();
     let upstream = dir.serve("upstream");
     let flood = flood_events(&json!([]), |_| now());
     let mirror = format!("[[mirror]]\nname = 'copy'\nurl = '{}'\n", upstream.url);
@@ -103,32 +170,32 @@ fn flood_through_a_mirror_leaves_half_of_the_history_and_is_not_fetched_again_af
     relay.await_metric(r#"zeolite_mirror_live{mirror="copy"}"#, 1);
     upstream.client().publish_all(&flood);
     let accepted = || relay.metric("zeolite_events_accepted_total{class=\"regular\"}");
-    eventually("the flood is copied", || accepted() == 260);
+    let rejected = || relay.metric("zeolite_write_budget_rejected_total");
+    eventually("the flood has arrived", || accepted() + rejected() >= 260);
     await_under_limit(&relay);
     assert!(count_stored(&dir, "db", &history) >= 250);
 
     // Changing the policy forces the mirror to do a full resync.
+    let before = accepted();
     dir.write("mirror.toml", format!("policy.kinds_denied = [9]\n{mirror}"));
+    let comparisons = || upstream.metric("zeolite_jobs_total{kind=\"reconcile\"}");
+    let compared = comparisons();
     dir.ok("reload --db db");
-    let refused =
-        || relay.find_metric("zeolite_mirror_events_total{mirror=\"copy\",outcome=\"blocked\"}");
-    eventually("evicted events are offered again", || refused() > Some(0) || accepted() > 260);
-    assert_eq!(accepted(), 260);
+    eventually("it has compared", || comparisons() > compared);
+    relay.await_metric(r#"zeolite_mirror_live{mirror="copy"}"#, 1);
+    assert_eq!(accepted(), before);
 }
 
 #[test]
 fn flood_of_gift_wraps_spread_over_all_users_leaves_half_of_the_history() {
-    let dir = test_dir();
-    let history = history_events(500);
-    dir.write_lines("history", &history);
-    dir.ok("import history --db db");
+    let (dir, history) = store_with_history();
     let relay = dir.serve(&format!("db {LIMIT}"));
     let mut factory = Factory::new(1);
     let wrap = |at: usize| {
         let user = factory.pubkey(1 + at % 20);
         factory.draft(SPAMMER + at).kind(1059).at(now()).tag(&["p", &user]).padded_to(6_000).build()
     };
-    relay.client().publish_all(&Vec::from_iter((0..300).map(wrap)));
+    try_publish_all(&relay, &Vec::from_iter((0..300).map(wrap)));
     await_under_limit(&relay);
     assert!(count_stored(&dir, "db", &history) >= 250);
 }
@@ -176,7 +243,8 @@ fn non_member_mentions_displace_at_most_a_tenth_of_a_personal_relay() {
 
     client.publish_all(&flood_events(&json!([["p", owner]]), |_| now()));
     let accepted = || relay.metric("zeolite_events_accepted_total{class=\"regular\"}");
-    eventually("the mentions are collected", || accepted() >= 760);
+    let rejected = || relay.metric("zeolite_write_budget_rejected_total");
+    eventually("the mentions have arrived", || accepted() + rejected() >= 760);
     await_under_limit(&relay);
     // A tenth of the limit holds 55 notes.
     assert_eq!(count_stored(&dir, "db", &notes[55..]), 445);
@@ -185,7 +253,7 @@ fn non_member_mentions_displace_at_most_a_tenth_of_a_personal_relay() {
 #[test]
 fn lists_without_retention_rule_are_kept_with_an_early_warning() {
     let dir = test_dir();
-    let relay = dir.serve(&format!("db {LIMIT}"));
+    let relay = dir.serve(&format!("db {LIMIT} {EXEMPT}"));
     let mut factory = Factory::new(1);
     let lists: Vec<_> =
         (0..5).map(|key| factory.draft(key).kind(3).padded_to(80_000).build()).collect();
@@ -227,11 +295,8 @@ fn fast_import_does_not_outrun_eviction_on_a_small_disk() {
 }
 
 #[test]
-fn flood_of_deletion_requests_larger_than_the_disk_is_evicted_before_the_history() {
-    let dir = test_dir();
-    let history = history_events(500);
-    dir.write_lines("history", &history);
-    dir.ok("import history --db db");
+fn flood_of_deletion_requests_larger_than_the_disk_is_rejected() {
+    let (dir, history) = store_with_history();
     let relay = dir.serve(&format!("db {SMALL_MAP_FLAGS} --set store.events_bytes_max=8MiB"));
     let mut factory = Factory::new(1);
     let mut client = relay.client();
@@ -241,16 +306,16 @@ fn flood_of_deletion_requests_larger_than_the_disk_is_evicted_before_the_history
     for at in 0..200 {
         let targets = (0..500).map(|target| json!(["e", format!("{at:032x}{target:032x}")]));
         let request = factory.draft(SPAMMER + at).kind(5).at(now()).tags(targets.collect()).build();
-        eventually("the request is accepted", || client.try_publish(&request).unwrap().0);
+        client.try_publish(&request).unwrap();
     }
     let note = factory.note(2, now(), "after the flood");
     eventually("a note is accepted", || client.try_publish(&note).unwrap().0);
-    assert!(count_stored(&dir, "db", &history) >= 250);
+    assert_eq!(count_stored(&dir, "db", &history), 499);
     assert!(!client.try_publish(&history[0]).unwrap().0, "what was deleted stays deleted");
 }
 
 #[test]
-fn non_member_quota_of_zero_deletes_nothing_and_a_small_one_evicts_with_a_warning() {
+fn lowering_the_non_member_quota_deletes_nothing() {
     let dir = test_dir();
     let mut factory = Factory::new(1);
     let member = factory.pubkey(0);
@@ -277,7 +342,58 @@ fn non_member_quota_of_zero_deletes_nothing_and_a_small_one_evicts_with_a_warnin
     set_quota(2_000);
     dir.ok("reload --db db");
     await_problem(&dir, "non_member_quota_full");
-    assert!((1..30).contains(&count_stored(&dir, "db", &messages)));
+    assert!(!relay.client().try_publish(&late).unwrap().0);
+    assert_eq!(count_stored(&dir, "db", &messages), 30);
+}
+
+/// Writes `quota.toml` for a relay behind Tor, and returns gift wraps of 8 kB to its member.
+fn wraps_for_relay_with_quota(dir: &TestDir) -> Vec<Value> {
+    let mut factory = Factory::new(1);
+    let member = factory.pubkey(0);
+    let policy = format!("authors_only = true\nauthors = ['{member}']");
+    let config = format!("[policy]\n{policy}\nstranger_events_bytes_max = '200 KiB'");
+    dir.write("quota.toml", format!("relay.urls = ['ws://relay.onion']\n{config}"));
+    let content = "QUJD".repeat(2_000);
+    let wrap = |key| {
+        factory.draft(key).kind(1059).at(now()).tag(&["p", &member]).content(&content).build()
+    };
+    (1..=80).map(wrap).collect()
+}
+
+#[test]
+fn command_that_status_names_frees_the_non_member_quota_after_a_restart_behind_tor() {
+    let dir = test_dir();
+    let wraps = wraps_for_relay_with_quota(&dir);
+    let relay = dir.serve("db --config quota.toml");
+    relay.client().publish_all(&wraps[..3]);
+    assert!(try_publish_all(&relay, &wraps[3..70]).len() < 15);
+    drop(relay);
+
+    let relay = dir.serve("db --config quota.toml");
+    await_problem(&dir, "admin freenonmemberquota");
+    let before = count_stored(&dir, "db", &wraps);
+    dir.ok("admin freenonmemberquota --dry-run --db db");
+    assert_eq!(count_stored(&dir, "db", &wraps), before);
+    dir.ok("admin freenonmemberquota --db db");
+    assert_eq!(count_stored(&dir, "db", &wraps[..3]), 3);
+    eventually("it is free", || !dir.run("status --db db").stdout.contains("non_member_quota"));
+    relay.client().publish_all(&wraps[70..75]);
+}
+
+#[test]
+fn non_member_quota_that_is_full_at_the_upgrade_keeps_accepting_messages() {
+    let dir = test_dir();
+    let wraps = wraps_for_relay_with_quota(&dir);
+    dir.write_lines("old", &wraps[..25]);
+    dir.ok("import old --db db");
+    let lines = ids_of(&wraps[..25]).into_iter().map(|id| format!("{id} 12\n"));
+    dir.write("db/strangers.txt", format!("version 1\n{}", String::from_iter(lines)));
+    for new in [25..30, 30..35] {
+        let relay = dir.serve("db --config quota.toml");
+        relay.client().publish_all(&wraps[new]);
+        eventually("all are listed", || relay.metric("zeolite_stranger_bytes") > 200 << 10);
+    }
+    assert_eq!(count_stored(&dir, "db", &wraps), 35);
 }
 
 /// Returns one 1.5 to 1.9 kB event per (author, kind), oldest first and older than [`history_events`].
@@ -328,7 +444,7 @@ fn flood_of_sets_from_one_key_or_fresh_keys_leaves_half_of_the_history() {
             let draft = factory.draft(SPAMMER + at % keys).kind(30_000).at(now());
             draft.tag(&["d", &at.to_string()]).padded_to(20_000).build()
         };
-        relay.client().publish_all(&Vec::from_iter((0..150).map(set)));
+        try_publish_all(&relay, &Vec::from_iter((0..150).map(set)));
         await_under_limit(&relay);
         assert!(count_stored(&dir, "db", &history) >= 250, "{keys} keys");
         assert_eq!(count_stored(&dir, "db", &wanted), 20, "{keys} keys");
@@ -342,7 +458,7 @@ fn history_of_app_data_alone_is_protected_from_a_flood() {
     dir.write_lines("history", &history);
     dir.ok("import history --db db");
     let relay = dir.serve(&format!("db {LIMIT}"));
-    relay.client().publish_all(&flood_events(&json!([]), |_| now()));
+    try_publish_all(&relay, &flood_events(&json!([]), |_| now()));
     await_under_limit(&relay);
     assert!(count_stored(&dir, "db", &history) >= 250);
 }

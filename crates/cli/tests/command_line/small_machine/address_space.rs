@@ -72,3 +72,38 @@ fn huge_file_is_not_read_as_a_configuration() {
         assert!(ran.code == 2 && ran.stderr.contains("not a configuration file"), "{ran:?}");
     }
 }
+
+/// Repeats `unit` between `start` and `end`, up to just under `bytes`.
+fn filled(start: &str, unit: &str, end: &str, bytes: usize) -> Vec<u8> {
+    [start, &unit.repeat((bytes - 100) / unit.len()), end].concat().into_bytes()
+}
+
+#[test]
+fn configuration_of_the_largest_size_is_judged_within_1_gib() {
+    let dir = test_dir();
+    let key = format!("'{PUBKEY}',\n");
+    for (start, unit, end, error) in [
+        ("[policy]\nauthors = [", &key[..], "]", None),
+        ("", "\n", "", None),
+        ("a = [", "1,", "]", Some("unknown key a")),
+        ("a = [", "{},", "]", Some("unknown key a")),
+        ("", "[[mirror]]\n", "", Some("more than 4000 tables and settings")),
+        ("", "a ", "", Some("relay.toml:1")),
+    ] {
+        dir.write("relay.toml", filled(start, unit, end, 8 << 20));
+        let ran = CommandOutput::of(&mut limited(&dir, GIB, "config --config relay.toml"));
+        assert_eq!(ran.code, if error.is_some() { 2 } else { 0 }, "{unit:?}: {}", ran.stderr);
+        assert!(ran.stderr.contains(error.unwrap_or_default()), "{unit:?}: {}", ran.stderr);
+    }
+}
+
+#[test]
+fn admin_list_of_the_largest_size_is_rejected_within_1_gib() {
+    let dir = test_dir();
+    let _relay = dir.serve("store");
+    for (start, unit, end) in [("", "1 ", ""), ("[", "{},", "]"), ("{\"pubkey\":[", "1,", "1]}")] {
+        dir.write("list", filled(start, unit, end, 64 << 20));
+        let ran = CommandOutput::of(&mut limited(&dir, GIB, "admin banpubkey - --db store < list"));
+        assert!(ran.code == 1 && ran.stderr.contains("line 1"), "{unit:?}: {ran:?}");
+    }
+}

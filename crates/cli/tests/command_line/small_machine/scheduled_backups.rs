@@ -8,7 +8,7 @@ use zeolite_testkit::{CommandOutput, Factory, TestDir, eventually, skip};
 
 use super::{SIGNAL_DURING_COPY_SHIM, command_with_shim};
 use crate::lmdb_pages::DataFile;
-use crate::support::{TIME, sorted, test_dir};
+use crate::support::{PUBKEY, TIME, sorted, test_dir};
 
 const BACKUP: &str = "backup copies --db store --keep 3";
 const MIB: u64 = 1 << 20;
@@ -143,7 +143,7 @@ fn corrupt_store_never_displaces_a_good_copy() {
         assert!(ran.code == 1 && ran.stderr.contains("corrupt"), "{ran:?}");
         assert_eq!(entries(&dir), before);
     }
-    dir.ok("backup evidence --db store");
+    assert_eq!(dir.run("backup evidence --db store").code, 3);
 }
 
 #[test]
@@ -188,6 +188,46 @@ fn another_device_with_the_same_free_space_is_the_stores_pool() {
         assert_eq!(ran.code, 0, "{ran:?}");
     }
     assert_eq!(entries(&dir).len(), 2);
+}
+
+#[test]
+fn dataset_that_rounds_its_free_space_is_the_stores_pool() {
+    for (store_record, copies_record) in [(MIB / 8, 16 * MIB), (16 * MIB, MIB / 8), (4096, MIB)] {
+        let dir = with_copies(0);
+        let Some(_other) = on_another_device(&dir) else { return };
+        let rounded =
+            format!("left -= left % (path[0] == 's' ? {store_record} : {copies_record});");
+        let source = DISK_SHIM.replace("*disk =", &format!("{rounded} *disk ="));
+        let source = source.replace("SPACE", &(3 * MIB + 12_345).to_string());
+        let ran = CommandOutput::of(&mut command_with_shim(&dir, &source, BACKUP));
+        assert!(ran.code == 1 && ran.stderr.contains("on the same disk"), "{ran:?}");
+    }
+}
+
+#[test]
+fn limit_of_init_leaves_space_for_the_copies_of_the_timer() {
+    const DISK_BYTES: u64 = 1300 * MIB;
+    let unit = include_str!("../../../../../scripts/deploy/systemd/zeolite-backup.service");
+    let (_, keep) = unit.lines().find_map(|line| line.split_once("--keep ")).unwrap();
+    let dir = with_copies(0);
+    let disk = |bytes: u64| DISK_SHIM.replace("SPACE", &bytes.to_string());
+    let line =
+        format!("init public --config a.toml --db store --domain a.example --owner {PUBKEY}");
+    assert_eq!(CommandOutput::of(&mut command_with_shim(&dir, &disk(DISK_BYTES), &line)).code, 0);
+    let config = fs::read_to_string(dir.path("a.toml")).unwrap();
+    let limit = config.lines().find_map(|line| line.strip_prefix("events_bytes_max = \""));
+    let limit_mib: u64 = limit.unwrap().trim_end_matches(" MiB\"").parse().unwrap();
+    let full_bytes = limit_mib * MIB / 4 * 5;
+
+    // Each copy takes as much space as one of a full store, and the store needs space to get that full.
+    let source = disk(DISK_BYTES - full_bytes).replace("file.st_size", &full_bytes.to_string());
+    let line = format!("backup copies --keep {keep} --config a.toml");
+    let mut backup = command_with_shim(&dir, &source, &line);
+    for _ in 0..=keep.parse().unwrap() {
+        let ran = CommandOutput::of(&mut backup);
+        assert!(ran.code == 0 && !ran.stderr.contains("warning"), "{ran:?}");
+    }
+    assert_eq!(entries(&dir).len().to_string(), keep);
 }
 
 /// The disk has space for two copies, and reports freed space only at the third attempt.

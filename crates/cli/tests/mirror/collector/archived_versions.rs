@@ -32,7 +32,7 @@ fn replaced_versions_of_configured_people_are_archived_and_those_of_follows_are_
 }
 
 #[test]
-fn relay_of_an_older_list_is_read_once() {
+fn relay_of_an_older_list_is_read_again_only_after_a_removal_or_in_a_full_run() {
     let mut people = People::new();
     let notes = people.notes(ALICE, 5);
     let former = Upstream::with_events(&notes);
@@ -48,6 +48,11 @@ fn relay_of_an_older_list_is_read_once() {
     assert_eq!(former.seen().connections.len(), connections);
     collector.collect(&format!("{flags} --full"));
     assert!(former.seen().connections.len() > connections);
+
+    collector.relay(r#"delete --db db {"kinds":[1]}"#);
+    assert!(collector.ids().is_disjoint(&ids_of(&notes)));
+    collector.collect(&flags);
+    assert!(collector.ids().is_superset(&ids_of(&notes)));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The `[[mirror]]` tables of `--config`.
 
 use serde_json::json;
-use zeolite_testkit::{BASE, RelayProcess, eventually, ids_of, notes, now};
+use zeolite_testkit::{BASE, eventually, ids_of, notes, now};
 
 use crate::collector::harness::{Collector, upstream_report};
 use crate::collector::people::{ALICE, People};
@@ -162,35 +162,4 @@ fn dead_upload_target_fails_the_run() {
             }
         }
     });
-}
-
-#[test]
-fn status_names_a_remedy_for_protected_notes_and_it_works() {
-    let mut people = People::new();
-    let home = Upstream::start();
-    let protected = people.publish_protected(ALICE, &home.url);
-    home.add_events([&people.relay_list(ALICE, &[&home]), &people.note(ALICE)]);
-    let alice = people.key(ALICE);
-    let collector = Collector::new();
-    let serve = |config: &str| {
-        collector.write("a.toml", config);
-        let line = "--db db --config a.toml --listen 127.0.0.1:0";
-        RelayProcess::start(&mut collector.0.command_of(env!("CARGO_BIN_EXE_zeolite-relay"), line))
-    };
-    let policy = format!("policy.authors_only = true\npolicy.authors = ['{alice}']\n");
-    let collects =
-        table("people", &home.url, &format!("people = ['{alice}']\nallow_private = true"));
-    let relay = serve(&format!("{policy}{collects}"));
-    eventually("status names the remedy", || {
-        let status = collector.relay("status --db db").stdout;
-        ["(NIP-70)", "trust = true", "auth.members_only"].iter().all(|it| status.contains(it))
-    });
-    assert_eq!(collector.has([&protected]), [false]);
-    drop(relay);
-
-    let trusts = format!("filter = '{}'\ntrust = true", json!({"authors": [alice]}));
-    let trusts = table("protected", &home.url, &trusts);
-    let relay = serve(&format!("auth.members_only = true\n{policy}{collects}{trusts}"));
-    eventually("the note is copied", || collector.has([&protected]) == [true]);
-    drop(relay);
 }

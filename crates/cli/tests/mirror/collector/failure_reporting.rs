@@ -174,5 +174,5 @@ fn metrics_name_the_unread_upstream_and_count_the_unread_people() {
     running.await_metric(r#"zeolite_mirror_people_unread{mirror="me",who="named"}"#, 1);
     running.await_metric(r#"zeolite_mirror_live{mirror="me"}"#, 0);
     eventually("the log names the person", || running.log().contains("person_unread"));
-    assert!(!running.get("/metrics", "").contains(&format!("{}\"", home.url)));
+    assert!(!running.metrics().contains(&format!("{}\"", home.url)));
 }

@@ -94,7 +94,7 @@ fn metrics_omit_discovered_relays_and_sigint_prints_the_summary() {
     let mut running = collector.start_live(&people.alice_flags(&index.url));
     running.await_metric(r#"zeolite_mirror_events_total{mirror="people",outcome="stored"}"#, 8);
     running.await_metric(r#"zeolite_mirror_live{mirror="people"}"#, 1);
-    assert!(!running.get("/metrics", "").contains(home.url.trim_start_matches("ws://")));
+    assert!(!running.metrics().contains(home.url.trim_start_matches("ws://")));
     assert!(running.get("/health", "").starts_with("HTTP/1.1 200 "));
     running.signal("INT");
     assert_eq!(running.wait().code(), Some(130), "{}", running.log());

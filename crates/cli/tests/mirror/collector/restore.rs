@@ -5,6 +5,7 @@ mod in_relay;
 mod outdated_events;
 mod privacy;
 mod verification;
+mod withdrawn;
 
 use serde_json::{Value, json};
 use zeolite_testkit::{Ids, id_of, ids_of};

@@ -40,14 +40,12 @@ fn members_only_relay_restores_public_events_and_keeps_its_own() {
 }
 
 #[test]
-fn members_only_relay_warns_of_each_mirror_that_uploads() {
+fn members_only_relay_warns_of_each_mirror_that_restores() {
     let mut people = People::new();
     let upstream = Upstream::start();
     let restores = format!("people = ['{}']\nrestore = true", people.key(ALICE));
     let tables = [
         ("down", String::new()),
-        ("up", "dir = 'up'".to_owned()),
-        ("both", "dir = 'both'".to_owned()),
         ("careful", restores.clone()),
         ("forced", format!("{restores}\nrestore_anyway = 'unconfirmed'")),
     ];
@@ -65,9 +63,7 @@ fn members_only_relay_warns_of_each_mirror_that_uploads() {
         };
         assert_eq!(warning("down"), "");
         assert!(warning("careful").contains("without a login"), "{text}");
-        for name in ["up", "both", "forced"] {
-            assert!(warning(name).contains("members published only here"), "{name}: {text}");
-        }
+        assert!(warning("forced").contains("members published only here"), "{text}");
     }
 
     dir.write("a.toml", format!("auth.make_public = true\n{tables}"));

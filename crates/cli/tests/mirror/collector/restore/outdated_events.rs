@@ -135,9 +135,10 @@ fn request_to_vanish_keeps_older_events_from_the_relays_that_it_names() {
         let old = people.note(ALICE);
         let [source, left] = [Upstream::with_events(std::slice::from_ref(&old)), Upstream::start()];
         let named = if is_from_all { "ALL_RELAYS" } else { &left.url };
-        let request = people.event(ALICE, 62, json!([["relay", named]]));
+        let index = Upstream::start();
+        let request = people.event(ALICE, 62, json!([["relay", named], ["relay", index.url]]));
         let list = people.relay_list(ALICE, &[&source, &left]);
-        let index = Upstream::with_events(&[request, list.clone()]);
+        index.add_events([&request, &list]);
         let collector = Collector::new();
         collector.write("a.toml", "relay.urls = ['wss://copy.example']");
         let flags = people.alice_flags(&index.url);

@@ -1,4 +1,4 @@
-//! Output fields that are kept for scripts written against the first release.
+//! What `retention` and `stats` report about exempt and removed events.
 
 use zeolite_testkit::{Factory, TestDir};
 
@@ -33,11 +33,11 @@ fn kept_excess_bytes_reports_exempt_bytes_over_the_size_target() {
 }
 
 #[test]
-fn graveyard_events_counts_removed_events_that_are_still_indexed() {
+fn stats_count_removed_events_that_are_still_indexed() {
     let mut factory = Factory::new(1);
     let dir = populated_store(&mut factory);
     let has_line = |line: &str| dir.ok("stats --db store").stdout.lines().any(|it| it == line);
-    assert!(has_line("graveyard.events 0"));
+    assert!(has_line("index.removed_events 0"));
     dir.ok(&format!("delete --db store {{\"until\":{}}}", TIME + 2));
-    assert!(has_line("graveyard.events 3"));
+    assert!(has_line("index.removed_events 3"));
 }
