@@ -72,7 +72,6 @@ mod data {
     pub(crate) mod text_table;
 }
 
-#[doc(hidden)]
 pub use commands::dispatch::main;
 pub use commands::{cli, run};
 pub use data::{results, scenario, table};

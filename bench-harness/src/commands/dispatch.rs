@@ -3,18 +3,17 @@
 use std::process::ExitCode;
 
 use clap::parser::ValueSource;
-use clap::{ArgMatches, Args, CommandFactory, FromArgMatches};
+use clap::{ArgMatches, CommandFactory, FromArgMatches};
 
 use super::cli::{Cli, Command};
 use super::run;
 use crate::data::{results, scenario};
-use crate::measurements::sync::options::SyncSetup;
 use crate::measurements::{collect, members};
 use crate::reports::{cmp, figures, report};
 use crate::testbed::{engine, generator, process};
 
 pub fn main() -> ExitCode {
-    let matches = Cli::command().mut_subcommand("sync", SyncSetup::augment_args).get_matches();
+    let matches = Cli::command().get_matches();
     execute(&matches).unwrap_or_else(|error| {
         eprintln!("error: {error:#}");
         ExitCode::FAILURE
@@ -26,10 +25,8 @@ fn execute(matches: &ArgMatches) -> anyhow::Result<ExitCode> {
         Command::Sync(args) => {
             let flags =
                 matches.subcommand_matches("sync").expect("the sync subcommand was matched");
-            let mut setup = SyncSetup::from_arg_matches(flags)?;
-            setup.has_mechanism_flag =
-                flags.value_source("mechanism") == Some(ValueSource::CommandLine);
-            return run::run_sync_with_setup(&args, setup);
+            let has_mechanism = flags.value_source("mechanism") == Some(ValueSource::CommandLine);
+            return run::run_sync(&args, has_mechanism);
         }
         Command::Collect(args) => return collect::run(&args),
         Command::SimulateCollect(args) => return collect::run_simulated(&args),

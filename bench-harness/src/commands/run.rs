@@ -8,7 +8,7 @@ use anyhow::{bail, ensure};
 use super::cli::{RunArgs, SyncArgs};
 use crate::data::results::{Record, Results, number};
 use crate::data::scenario::{self, Kind, Scenario};
-use crate::measurements::sync::options::{SyncOptions, SyncSetup};
+use crate::measurements::sync::options::SyncOptions;
 use crate::measurements::{disk, schedule};
 use crate::reports::report;
 use crate::testbed::process::INTERRUPTED;
@@ -19,7 +19,7 @@ pub fn run_sets(args: &RunArgs) -> anyhow::Result<ExitCode> {
     for name in &args.names {
         names.push(select_jobs(&mut scenarios, name)?.to_owned());
     }
-    let setup = SyncSetup::default();
+    let setup = SyncOptions::default();
     write_report(&schedule::run(&scenarios, &names, args.events, &setup, &args.common)?, &scenarios)
 }
 
@@ -41,15 +41,9 @@ fn select_jobs<'a>(scenarios: &mut [Scenario], selector: &'a str) -> anyhow::Res
     Ok(name)
 }
 
-pub fn run_sync(args: &SyncArgs) -> anyhow::Result<ExitCode> {
-    run_sync_with_setup(args, SyncSetup::default())
-}
-
-pub(crate) fn run_sync_with_setup(
-    args: &SyncArgs,
-    mut setup: SyncSetup,
-) -> anyhow::Result<ExitCode> {
-    setup.options = args.options.clone();
+/// `has_mechanism_flag` tells whether `--mechanism` was given.
+pub(crate) fn run_sync(args: &SyncArgs, has_mechanism_flag: bool) -> anyhow::Result<ExitCode> {
+    let setup = &args.options;
     for name in setup.source.iter().chain(&setup.sink) {
         ensure!(args.common.engine.contains(name), "{name} is not selected: add it to --engine");
     }
@@ -60,15 +54,16 @@ pub(crate) fn run_sync_with_setup(
     let scenarios = scenario::load(&[])?;
     let mut names = vec!["sync".to_owned()];
     // Without sync options, also measure `REQ`. Link options don't count with `--realistic`.
-    let mut experiment = args.options.clone();
+    let mut experiment =
+        SyncOptions { source: None, sink: None, realistic: false, ..setup.clone() };
     if setup.realistic {
         experiment.round_trip_ms = None;
         experiment.mbit_per_s = None;
     }
-    if !setup.has_mechanism_flag && experiment == SyncOptions::default() {
+    if !has_mechanism_flag && !setup.running && experiment == SyncOptions::default() {
         names.push("sync-paged".to_owned());
     }
-    let out = schedule::run(&scenarios, &names, Some(args.events), &setup, &args.common)?;
+    let out = schedule::run(&scenarios, &names, Some(args.events), setup, &args.common)?;
     let code = write_report(&out, &scenarios)?;
     let has_errors = !Results::read(&out)?.rows.iter().all(Record::passed);
     Ok(if has_errors && code == ExitCode::SUCCESS { ExitCode::FAILURE } else { code })

@@ -50,6 +50,7 @@ const CONFIG: &str = r#"
 listen = "127.0.0.1:{port}"
 db = "{dir}"
 auth.private_kinds = []
+clients.exempt = ["127.0.0.1"]
 "#;
 
 const TABLE_HEADER: &str = "\
@@ -140,7 +141,20 @@ impl Relays {
     /// Writes the aging relay's configuration: `config` plus a mirror of the upstream.
     fn configure(&self, config: &str) -> anyhow::Result<()> {
         let url = self.upstream.url();
-        self.aging.configure(&format!("{config}\n[[mirror]]\nurl = '{url}'\ntrust = true"))
+        self.aging
+            .configure(&format!("{config}\n[[mirror]]\nname = 'up'\nurl = '{url}'\ntrust = true"))
+    }
+
+    /// The write budget lets a new store fill with old events only until it has imported some. An
+    /// initial sync or a backfill counts as an import, so it must end before events are sent.
+    fn await_live_mirror(&self) -> anyhow::Result<()> {
+        let start = Instant::now();
+        while self.aging.metrics()?.get(r#"zeolite_mirror_live{mirror="up"}"#).unwrap_or(0.0) < 1.0
+        {
+            ensure!(start.elapsed() < STALL_TIMEOUT, "the mirror has not caught up");
+            thread::sleep(SAMPLE_PERIOD);
+        }
+        Ok(())
     }
 
     /// Sends `blocks` of events while timing a client. Returns table cells and client latencies.
@@ -149,6 +163,7 @@ impl Relays {
         source: &mut Source,
         blocks: usize,
     ) -> anyhow::Result<(String, ClientTimes)> {
+        self.await_live_mirror()?;
         let start = Instant::now();
         let target = Target::new(&self.aging.url(), None, STALL_TIMEOUT)?;
         let has_client_failed = AtomicBool::new(false);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::{bail, ensure};
 use zeolite_loadgen::report::{Report, Status};
 
-use super::sync::options::{SyncOptions, SyncSetup};
+use super::sync::options::SyncOptions;
 use super::{disk, growth, load, sync, transfer};
 use crate::data::outcome::{Outcome, error_row};
 use crate::data::results::{
@@ -31,7 +31,7 @@ pub(crate) fn run(
     scenarios: &[Scenario],
     names: &[String],
     events: Option<u64>,
-    asked: &SyncSetup,
+    asked: &SyncOptions,
     common: &CommonArgs,
 ) -> anyhow::Result<PathBuf> {
     if let Some(name) = names.iter().find(|name| !scenarios.iter().any(|one| one.is_in(name))) {
@@ -110,7 +110,7 @@ enum Task<'a> {
     Growth,
     /// Disk jobs, with the memory limit as a percentage of the store size.
     Disk(u64),
-    SyncFrom(&'a Installed, SyncSetup),
+    SyncFrom(&'a Installed, SyncOptions),
 }
 
 /// Returns the measurements in execution order, and the ones skipped as unsupported.
@@ -119,7 +119,7 @@ fn plan<'a>(
     names: &'a [String],
     engines: &'a [Installed],
     rounds: Option<u32>,
-    asked: &SyncSetup,
+    asked: &SyncOptions,
 ) -> (Vec<Measurement<'a>>, Vec<Skipped>) {
     let (mut measurements, mut unsupported) = (Vec::new(), Vec::new());
     let cgroup_error = MemoryLimit::probe().err().map(|error| format!("{error:#}"));
@@ -192,15 +192,14 @@ fn filter_by_name<'a>(relays: &[&'a Installed], name: Option<&str>) -> Vec<&'a I
 /// Chooses the sync settings for a relay pair. `None` if it supports no suitable mechanism.
 fn sync_setup(
     scenario: &Scenario,
-    asked: &SyncSetup,
+    asked: &SyncOptions,
     source: &Installed,
     sink: &Installed,
-) -> Option<SyncSetup> {
-    let preferred = scenario.mechanism.unwrap_or(asked.options.mechanism);
+) -> Option<SyncOptions> {
+    let preferred = scenario.mechanism.unwrap_or(asked.mechanism);
     let mechanisms = [preferred].into_iter().chain(scenario.fallback_mechanism);
-    let options = mechanisms.map(|mechanism| SyncOptions { mechanism, ..asked.options.clone() });
-    let mut setups = options.map(|options| SyncSetup { options, ..asked.clone() });
-    setups.find(|setup| sync::supports_setup(setup, source, sink))
+    let mut setups = mechanisms.map(|mechanism| SyncOptions { mechanism, ..asked.clone() });
+    setups.find(|setup| sync::is_supported(setup, source, sink))
 }
 
 impl<'a> Measurement<'a> {

@@ -3,6 +3,7 @@
 
 mod live_publisher;
 pub(crate) mod options;
+mod running_sink;
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use zeolite_loadgen::corpus::Stored;
 use zeolite_loadgen::report::Report;
 use zeolite_loadgen::world::{self, short_id};
 
-use self::options::{Direction, SyncOptions, SyncSetup};
+use self::options::{Direction, SyncOptions};
 use crate::data::outcome::{Outcome, add_check, error_row, row};
 use crate::data::results::Usage;
 use crate::data::scenario::Scenario;
@@ -22,7 +23,7 @@ use crate::testbed::engine::{Installed, strfry};
 use crate::testbed::idle_wait::IngestCost;
 use crate::testbed::instance::Instance;
 use crate::testbed::line::Line;
-use crate::testbed::process::Samples;
+use crate::testbed::process::{Process, Samples};
 use crate::testbed::stall_detector::StallDetector;
 
 /// Case name suffix that marks a second sync into the same store.
@@ -34,8 +35,8 @@ const STOCK_LIMITS: &str = "sync:stock";
 /// Name of the overrides for the serving relay when no emulated link is in between.
 const LOOPBACK: &str = "sync:loopback";
 
-/// Direct messages and gift wraps, which a relay may withhold from an unauthenticated client.
-const PRIVATE_KINDS: [u16; 2] = [4, 1059];
+/// Messages, application data and drafts, which a relay may withhold from an unauthenticated client.
+const PRIVATE_KINDS: [u16; 6] = [4, 78, 1059, 1234, 30_078, 31_234];
 
 /// Unless zeolite runs the command or receives the events, one in this many may be lost, since the
 /// effect on the time is below run-to-run noise.
@@ -86,38 +87,21 @@ fn order_by_role<T>(direction: Direction, first: T, second: T) -> (T, T) {
     }
 }
 
-pub fn is_supported(options: &SyncOptions, source: &Installed, sink: &Installed) -> bool {
-    supports_setup(&SyncSetup { options: options.clone(), ..SyncSetup::default() }, source, sink)
-}
-
-pub(crate) fn supports_setup(setup: &SyncSetup, source: &Installed, sink: &Installed) -> bool {
-    let options = &setup.options;
+pub(crate) fn is_supported(options: &SyncOptions, source: &Installed, sink: &Installed) -> bool {
     let (local, remote) = order_by_role(options.direction, source, sink);
     let Some(command) = local.engine.sync_command(options.mechanism) else { return false };
     // A pipeline downloads with a single `REQ`, which stock limits would cut short.
-    let allows_pipeline = options.direction == Direction::Down && !setup.realistic;
+    let allows_pipeline = options.direction == Direction::Down && !options.realistic;
     (command.pipeline().is_none() || allows_pipeline) && remote.engine.can_serve(options.mechanism)
 }
 
-pub fn run<'a>(
+pub(crate) fn measure<'a>(
     bench: &mut Bench<'a>,
     scenario: &Scenario,
     options: &SyncOptions,
     source: &'a Installed,
     sink: &'a Installed,
 ) -> anyhow::Result<Outcome> {
-    let setup = SyncSetup { options: options.clone(), ..SyncSetup::default() };
-    measure(bench, scenario, &setup, source, sink)
-}
-
-pub(crate) fn measure<'a>(
-    bench: &mut Bench<'a>,
-    scenario: &Scenario,
-    setup: &SyncSetup,
-    source: &'a Installed,
-    sink: &'a Installed,
-) -> anyhow::Result<Outcome> {
-    let options = &setup.options;
     let name = source.name();
     let corpus = bench.corpus(scenario)?.context("the scenario has no corpus")?;
     // The sink starts without the newest events; in a two-way sync, the source without the oldest.
@@ -126,7 +110,7 @@ pub(crate) fn measure<'a>(
     let mut source = SyncSide::prepare(bench, source, &corpus, source_part)?;
     let sink = SyncSide::prepare(bench, sink, &corpus, 0..100 - missing)?;
     // Only apply stock limits to downloads: they would reject part of an uploaded corpus.
-    if setup.realistic && options.direction == Direction::Down {
+    if options.realistic && options.direction == Direction::Down {
         source.instance.configure_for(STOCK_LIMITS)?;
         source.offered = Rc::new(&*source.before - &hidden_private_ids(&source.instance, &corpus)?);
     }
@@ -137,24 +121,23 @@ pub(crate) fn measure<'a>(
     }
     bench.say(format!("{}: {name} -> {}", scenario.name, sink.instance.installed.name()));
 
-    let mut pair = SyncPair { scenario, setup, source, sink, line };
+    let mut pair = SyncPair { scenario, options, source, sink, line };
     let (report, usage) = pair.sync(bench)?;
-    let mut rows = vec![(label_row(report, name, setup), usage)];
-    if setup.realistic {
+    let mut rows = vec![(label_row(report, name, options), usage)];
+    if options.realistic {
         pair.source.offered = Rc::default();
         pair.sink.offered = Rc::default();
         let (mut report, usage) =
             pair.sync(bench).unwrap_or_else(|error| (error_row(&error), None));
         // Drop per-event metrics and rates: a repeat sync's cost is almost all reconciliation.
         report.figures.retain(|name, _| !name.contains("_per_"));
-        rows.push((label_row(report, &format!("{name}{REPEAT_SUFFIX}"), setup), usage));
+        rows.push((label_row(report, &format!("{name}{REPEAT_SUFFIX}"), options), usage));
     }
     Ok(Outcome { rows, stderr: None, corpus: Some(corpus.id) })
 }
 
 /// Labels a result row with its case name and sync parameters.
-pub(crate) fn label_row(mut report: Report, case: &str, setup: &SyncSetup) -> Report {
-    let options = &setup.options;
+pub(crate) fn label_row(mut report: Report, case: &str, options: &SyncOptions) -> Report {
     report.case = case.to_owned();
     report.params.insert("mechanism".to_owned(), format!("{:?}", options.mechanism).into());
     report.params.insert("direction".to_owned(), options.direction_name().into());
@@ -164,8 +147,11 @@ pub(crate) fn label_row(mut report: Report, case: &str, setup: &SyncSetup) -> Re
     if let Some(mbit_per_s) = options.mbit_per_s {
         report.params.insert("mbit_per_s".to_owned(), mbit_per_s.into());
     }
-    if setup.realistic {
+    if options.realistic {
         report.params.insert("realistic".to_owned(), true.into());
+    }
+    if options.running {
+        report.params.insert("running".to_owned(), true.into());
     }
     report
 }
@@ -175,11 +161,13 @@ pub(crate) fn split_case(case: &str) -> (&str, &str) {
     case.split_at(case.trim_end_matches(REPEAT_SUFFIX).len())
 }
 
-/// Returns the suffix that names a row's direction in a table. A download has none.
+/// Returns the suffix that names a row's direction in a table. A download into a stopped relay has
+/// none.
 pub(crate) fn direction_suffix(report: &Report) -> &'static str {
     match report.params.get("direction").and_then(|direction| direction.as_str()) {
         Some("up") => ", upload",
         Some("both") => ", two-way",
+        _ if report.params.contains_key("running") => ", running sink",
         _ => "",
     }
 }
@@ -206,7 +194,7 @@ fn hidden_private_ids(instance: &Instance<'_>, corpus: &Corpus) -> anyhow::Resul
 /// Two stores that are ready to be synced.
 struct SyncPair<'a> {
     scenario: &'a Scenario,
-    setup: &'a SyncSetup,
+    options: &'a SyncOptions,
     source: SyncSide<'a>,
     sink: SyncSide<'a>,
     line: Option<Line>,
@@ -215,19 +203,26 @@ struct SyncPair<'a> {
 impl SyncPair<'_> {
     /// Starts the remote relay, syncs once, stops the relay and checks the stores.
     fn sync(&mut self, bench: &Bench<'_>) -> anyhow::Result<(Report, Option<Usage>)> {
-        let direction = self.setup.options.direction;
+        let direction = self.options.direction;
         let (local, remote) = order_by_role(direction, &self.source.instance, &self.sink.instance);
         let is_run_by_zeolite = local.installed.engine.is_zeolite();
         let lock = bench.lock_store(remote)?;
         let relay = remote.start()?;
         let traffic_before = self.line.as_ref().map(Line::traffic);
         let mut served = Samples::default();
-        let mut run = || self.run_command(relay.id(), &mut served);
-        let ((seconds, spent), new) = if self.setup.realistic {
-            live_publisher::publish_during(remote.address(), run)?
+        let local_relay = self.options.running.then(|| running_sink::start(local)).transpose()?;
+        let local_pid = local_relay.as_ref().map(Process::id);
+        let mut run = || self.run_command(relay.id(), &mut served, local_pid);
+        let (mut new, mut latencies) = (Ids::new(), Vec::new());
+        let (seconds, spent);
+        if self.options.realistic {
+            ((seconds, spent), new) = live_publisher::publish_during(remote.address(), run)?;
+        } else if self.options.running {
+            ((seconds, spent), latencies) = running_sink::time_client_during(local, run)?;
         } else {
-            (run()?, Ids::new())
-        };
+            (seconds, spent) = run()?;
+        }
+        local_relay.into_iter().for_each(Process::stop);
         relay.stop();
         if !new.is_empty() && direction != Direction::Up {
             Rc::make_mut(&mut self.source.offered).extend(&new);
@@ -243,6 +238,7 @@ impl SyncPair<'_> {
         let served = served.usage(0, u64::MAX).unwrap_or_default();
         let (source_usage, sink_usage) = order_by_role(direction, spent, served);
         let mut report = transfer.report(seconds, [source_usage, sink_usage]);
+        report.figures.extend(latencies.into_iter().map(|(name, ms)| (name.to_owned(), ms)));
         lock.warn_on_disk_reads(&mut report, read_bytes);
         if self.scenario.until_idle {
             let mut work =
@@ -259,23 +255,35 @@ impl SyncPair<'_> {
     }
 
     /// Runs the sync command and returns its duration and usage. Samples the relay into `served`.
-    fn run_command(&self, relay_pid: u32, served: &mut Samples) -> anyhow::Result<(f64, Usage)> {
-        let options = &self.setup.options;
+    /// The usage includes that of the local relay, if one is running as `local_pid`.
+    fn run_command(
+        &self,
+        relay_pid: u32,
+        served: &mut Samples,
+        local_pid: Option<u32>,
+    ) -> anyhow::Result<(f64, Usage)> {
+        let options = self.options;
         let (local, remote) =
             order_by_role(options.direction, &self.source.instance, &self.sink.instance);
         let address = self.line.as_ref().map_or(remote.address(), Line::address);
         let url = format!("ws://{address}");
+        let mut local_samples = Samples::default();
+        local_pid.inspect(|pid| local_samples.add(*pid));
         let start = Instant::now();
         let mut command = local.sync(options.mechanism, &url, &options.direction_name(), &[])?;
         let timeout = Duration::from_secs(self.scenario.timeout_s);
         let mut pids = command.pipeline_ids();
         pids.push(relay_pid);
+        pids.extend(local_pid);
         let mut stall = StallDetector::new(pids, self.line.as_ref(), timeout);
-        command.finish_with_watchdog(start, timeout, |download_log| {
+        let (seconds, usage) = command.finish_with_watchdog(start, timeout, |download_log| {
             served.add(relay_pid);
+            local_pid.inspect(|pid| local_samples.add(*pid));
             strfry::check_download(download_log)?;
             stall.check()
-        })
+        })?;
+        let local_usage = local_samples.usage(0, u64::MAX).unwrap_or_default();
+        Ok((seconds, running_sink::total_usage(usage, local_usage)))
     }
 }
 

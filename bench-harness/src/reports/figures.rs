@@ -74,15 +74,6 @@ pub struct FiguresArgs {
     /// The sections from `visits` on are not on the page, and only get a report
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = section_names())]
     pub only: Vec<String>,
-    /// An alias of `--only collecting`
-    #[arg(long, hide = true)]
-    pub only_collecting: bool,
-    /// An alias of `--only members`
-    #[arg(long, hide = true)]
-    pub only_members: bool,
-    /// An alias of `--only visits`
-    #[arg(long, hide = true)]
-    pub only_visits: bool,
     /// How often each scenario is measured [default: three times for the README, except for strfry
     /// as the sink of a million events; otherwise once]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -232,13 +223,9 @@ fn warn_without_cgroups(folder: &Path, sections: &[&Section]) {
 
 /// Returns the `--only` sections in order.
 fn named_sections(args: &FiguresArgs) -> Vec<&'static Section> {
-    let mut names: Vec<&str> = args.only.iter().map(String::as_str).collect();
-    names.extend(args.only_collecting.then_some("collecting"));
-    names.extend(args.only_members.then_some("members"));
-    names.extend(args.only_visits.then_some("visits"));
     let find =
         |name| SECTIONS.iter().chain(REPORT_ONLY_SECTIONS).find(|section| section.name == name);
-    names.into_iter().filter_map(find).collect()
+    args.only.iter().map(String::as_str).filter_map(find).collect()
 }
 
 /// Returns the `--only` sections. Defaults to all, or all with results in `--from`.

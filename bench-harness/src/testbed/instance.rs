@@ -241,16 +241,7 @@ impl<'a> Instance<'a> {
 
     /// Sends an HTTP `GET` to the running relay, and returns the response body.
     pub(crate) fn get(&self, path: &str, accept: &str) -> anyhow::Result<String> {
-        let address = self.address();
-        let mut socket = TcpStream::connect(address).context("cannot connect to the relay")?;
-        socket.set_read_timeout(Some(HTTP_TIMEOUT))?;
-        let request = format!(
-            "GET {path} HTTP/1.1\r\nHost: {address}\r\nAccept: {accept}\r\nConnection: close\r\n\r\n"
-        );
-        socket.write_all(request.as_bytes())?;
-        let response = io::read_to_string(socket)?;
-        let (_, body) = response.split_once("\r\n\r\n").context("invalid HTTP response")?;
-        Ok(body.to_owned())
+        http_get(self.address(), path, accept)
     }
 
     fn websocket_handshake(&self) -> anyhow::Result<TcpStream> {
@@ -325,6 +316,19 @@ impl<'a> Instance<'a> {
         let words = fill_words(&fill_words(command, values), &self.values);
         self.launcher.spawn(name, &words, self.dir(), stdin, stdout)
     }
+}
+
+/// Returns the body of the response.
+fn http_get(address: SocketAddr, path: &str, accept: &str) -> anyhow::Result<String> {
+    let mut socket = TcpStream::connect(address).context("cannot connect to the relay")?;
+    socket.set_read_timeout(Some(HTTP_TIMEOUT))?;
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nHost: {address}\r\nAccept: {accept}\r\nConnection: close\r\n\r\n"
+    );
+    socket.write_all(request.as_bytes())?;
+    let response = io::read_to_string(socket)?;
+    let (_, body) = response.split_once("\r\n\r\n").context("invalid HTTP response")?;
+    Ok(body.to_owned())
 }
 
 pub(crate) fn disk_bytes(dir: &Path) -> anyhow::Result<u64> {

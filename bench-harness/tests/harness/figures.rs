@@ -408,7 +408,7 @@ fn collecting_succeeds_unless_a_correctness_check_failed() {
             fs::write(rig.path(&format!("out/{name}.json")), table.to_string()).unwrap();
         }
         let mut figures = Command::new(BENCH);
-        figures.current_dir(root()).args(["figures", "--only-collecting"]);
+        figures.current_dir(root()).args(["figures", "--only", "collecting"]);
         figures.arg("--docs").arg(rig.path("docs")).arg("--from").arg(rig.path("out"));
         assert_eq!(figures.output().unwrap().status.success(), is_written);
         assert_eq!(rig.path("docs").exists(), is_written);

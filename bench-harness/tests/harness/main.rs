@@ -16,7 +16,6 @@ mod load_scenarios;
 mod members;
 mod ports;
 mod private_kinds;
-mod public_api;
 mod report;
 mod support;
 mod sync;

@@ -42,7 +42,7 @@ fn membership_costs_and_list_sizes_are_reported() {
 
     let mut figures = Command::new(BENCH);
     figures.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."));
-    figures.args(["figures", "--only-members", "--docs"]).arg(rig.path("docs"));
+    figures.args(["figures", "--only", "members", "--docs"]).arg(rig.path("docs"));
     assert_success(&figures.arg("--from").arg(rig.path("out")).output().unwrap());
     let saved = serde_json::to_string(&table).unwrap();
     assert!(saved.contains(r#"["100 members","300 members","ratio"]"#), "{saved}");

@@ -258,3 +258,14 @@ fn realistic_sync_omits_dms_and_second_sync_fetches_only_new_notes() {
     assert_eq!(repeat["events"], 4.0);
     assert!((1.0..first["down_bytes"] / 2.0).contains(&repeat["down_bytes"]), "{repeat:?}");
 }
+
+#[test]
+fn sync_into_a_running_relay_is_complete_and_times_a_client() {
+    let Some(_) = workspace_binary("zeolite-mirror") else { return };
+    let rig = Rig::new();
+    assert_success(&bench(&rig, "sync 1000 --engine zeolite --running"));
+    let [row] = &rig.results().rows[..] else { panic!("{}", rig.page()) };
+    let figures = &row.report.figures;
+    assert!(figures["events"] > 0.0 && figures["events"] == figures["offered"], "{figures:?}");
+    assert!(figures["ok_p99_ms"] > 0.0 && figures["delivery_p99_ms"] > 0.0, "{figures:?}");
+}

@@ -3,15 +3,17 @@
 use std::io::{BufWriter, Write};
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use serde_json::json;
+use tokio::time::timeout;
 use zeolite_proto::Event;
 
 use crate::corpus::{Author, Generator, SEED, Shape, UnsignedEvent};
 use crate::drivers::{block_on, now};
 use crate::members::publish;
+use crate::message::Message;
 use crate::socket::{Socket, Target};
 use crate::world;
 
@@ -153,6 +155,51 @@ pub fn run_client(relay: &Target, is_done: impl Fn() -> bool) -> anyhow::Result<
         }
         Ok(times)
     })
+}
+
+/// Publishes notes on one connection and receives them on another, until `is_done` returns true.
+/// Returns each note's time until its `OK`, and until its delivery.
+pub fn time_deliveries(
+    relay: &Target,
+    is_done: impl Fn() -> bool,
+) -> anyhow::Result<Vec<(Duration, Duration)>> {
+    let author = Author::new(EXTRA_KEY_SEED, EXTRA_AUTHORS);
+    block_on(async {
+        let mut publisher = Socket::connect(relay, 0).await?;
+        let mut subscriber = Socket::connect(relay, 0).await?;
+        let filter = json!({"authors": [author.pubkey.to_string()]});
+        subscriber.subscribe(&filter.to_string(), |_, _| {}).await?;
+        let mut times = Vec::new();
+        while times.is_empty() || !is_done() {
+            let content = times.len().to_string();
+            let note = UnsignedEvent::new(&author, now().0, 1, &[], &content).sign(&author);
+            let delivery = timeout(DELIVERY_TIMEOUT, await_delivery(&mut subscriber, &note));
+            let start = Instant::now();
+            let (ok, delivered) = tokio::join!(publish(&mut publisher, &note, ""), delivery);
+            times.push((ok?, delivered.context("a note was not delivered")?? - start));
+            tokio::time::sleep(REQUEST_DELAY).await;
+        }
+        Ok(times)
+    })
+}
+
+/// How long a note may take to reach a subscriber before it counts as lost.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Returns the time at which the note arrived.
+async fn await_delivery(subscriber: &mut Socket, note: &Event) -> anyhow::Result<Instant> {
+    let mut arrival = None;
+    loop {
+        let on_message = |message: Message<'_>, at| {
+            if matches!(message, Message::Event(_, id, _) if id == note.id()) {
+                arrival = Some(at);
+            }
+        };
+        subscriber.read(on_message).await?;
+        if let Some(at) = arrival {
+            return Ok(at);
+        }
+    }
 }
 
 /// A search term that appears in no other generated event.

@@ -54,4 +54,4 @@ mod result_row;
 mod socket;
 pub mod world;
 
-pub use socket::Target;
+pub use socket::{Target, metrics_address};

@@ -78,19 +78,34 @@ impl Target {
         if self.compression { format!("{case} deflate") } else { case.to_owned() }
     }
 
-    /// Fetches an unlabelled Prometheus metric from the relay's `/metrics`, if available.
+    /// Fetches an unlabelled Prometheus metric of a relay on this machine, if available.
     pub(crate) async fn metric(&self, name: &str) -> Option<f64> {
-        let mut stream = TcpStream::connect(self.address).await.ok()?;
-        let request = format!("GET /metrics HTTP/1.0\r\nHost: {}\r\n\r\n", self.host);
-        stream.write_all(request.as_bytes()).await.ok()?;
-        let mut text = String::new();
-        timeout(CONNECT_TIMEOUT, stream.read_to_string(&mut text)).await.ok()?.ok()?;
+        let mut text = get_metrics(self.address).await?;
+        if let Some(address) = metrics_address(&text).filter(|_| self.address.ip().is_loopback()) {
+            text = get_metrics(address).await?;
+        }
         text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
     }
 
     pub(crate) fn without_pid(&self) -> Self {
         Self { pid: None, ..self.clone() }
     }
+}
+
+async fn get_metrics(address: SocketAddr) -> Option<String> {
+    let mut stream = TcpStream::connect(address).await.ok()?;
+    let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.ok()?;
+    let mut text = String::new();
+    timeout(CONNECT_TIMEOUT, stream.read_to_string(&mut text)).await.ok()?.ok()?;
+    Some(text)
+}
+
+/// The loopback address of zeolite's metrics, from its response to `/metrics` on the clients' port.
+pub fn metrics_address(response: &str) -> Option<SocketAddr> {
+    let (_, url) = response.split_once("metrics are served at http://")?;
+    let address: SocketAddr = url.split_once('/')?.0.parse().ok()?;
+    address.ip().is_loopback().then_some(address)
 }
 
 /// The relay's response to one `REQ`, up to its `EOSE`.

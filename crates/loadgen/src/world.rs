@@ -23,7 +23,6 @@ use rustc_hash::{FxHashMap, FxHashSet};
 pub use zeolite_proto::PubKey;
 use zeolite_proto::{Event, EventId, Kind, TagStr};
 
-#[doc(hidden)]
 pub use self::client::publish_new;
 pub use self::client::{publish, served};
 pub use self::oracle::{Judgement, short_id};

@@ -85,9 +85,7 @@ fn init_public(relays: &Relays) -> anyhow::Result<Value> {
     let line = format!("init public --force --domain relay.example --owner {owner}");
     aging.command(&line, Stdio::null())?.wait_for_success()?;
 
-    let mut file: Table = aging.config()?.parse()?;
-    // Serve metrics on the relay's own port, and exempt our clients from rate limits.
-    file.remove("metrics");
+    let file: Table = aging.config()?.parse()?;
     relays.configure(&file.to_string())?;
     aging.set("clients.exempt", vec!["127.0.0.1"])?;
     let limit = file.get("store").and_then(|store| store.get("events_bytes_max"));

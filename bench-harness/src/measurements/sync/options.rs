@@ -24,6 +24,21 @@ pub struct SyncOptions {
     /// Puts a network link with this bandwidth in each direction between them, and counts the bytes on it
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub mbit_per_s: Option<u64>,
+    /// A relay that is only measured as a sink in the first round.
+    #[arg(skip)]
+    pub single_round_sink: Option<&'static str>,
+    /// Only measure pairings with this relay as the source
+    #[arg(long, value_name = "NAME")]
+    pub source: Option<String>,
+    /// Only measure pairings with this relay as the sink
+    #[arg(long, value_name = "NAME")]
+    pub sink: Option<String>,
+    /// Give the source its stock limits and two new events a second, and also measure a repeat
+    #[arg(long)]
+    pub realistic: bool,
+    /// Download into a running relay, and measure the latency of one of its clients
+    #[arg(long, conflicts_with_all = ["realistic", "direction"])]
+    pub running: bool,
 }
 
 impl SyncOptions {
@@ -53,27 +68,4 @@ pub enum Direction {
     Down,
     Up,
     Both,
-}
-
-// The remaining flags of `sync`, since the public structs cannot gain fields. A doc comment
-// would replace the command's description in `--help`.
-#[derive(Args, Clone, Debug, Default)]
-pub(crate) struct SyncSetup {
-    #[arg(skip)]
-    pub(crate) options: SyncOptions,
-    /// Whether `--mechanism` was given.
-    #[arg(skip)]
-    pub(crate) has_mechanism_flag: bool,
-    /// A relay that is only measured as a sink in the first round.
-    #[arg(skip)]
-    pub(crate) single_round_sink: Option<&'static str>,
-    /// Only measure pairings with this relay as the source
-    #[arg(long, value_name = "NAME")]
-    pub(crate) source: Option<String>,
-    /// Only measure pairings with this relay as the sink
-    #[arg(long, value_name = "NAME")]
-    pub(crate) sink: Option<String>,
-    /// Give the source its stock limits and two new events a second, and also measure a repeat
-    #[arg(long)]
-    pub(crate) realistic: bool,
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 
 use super::page::RenderedSection;
 use super::provenance::Provenance;
-use crate::data::results::{Machine, Results, utc_timestamp};
+use crate::data::results::{Machine, utc_timestamp};
 use crate::testbed::engine;
 
 /// The name under which the date and the machine are saved.
@@ -65,7 +65,5 @@ pub(super) fn copy(from: &Path, to: &Path, benchmarks: &[&str]) -> anyhow::Resul
 }
 
 fn read_provenance(folder: &Path) -> anyhow::Result<String> {
-    // Results from 0.1.1 record the machine only in `run.json`, so fall back to that.
-    fs::read_to_string(output_path(folder, PROVENANCE_KEY))
-        .or_else(|_| Ok(Provenance::of(&Results::read(folder)?).sentence))
+    Ok(fs::read_to_string(output_path(folder, PROVENANCE_KEY))?)
 }

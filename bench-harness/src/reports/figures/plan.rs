@@ -11,7 +11,7 @@ use crate::measurements::collect::simulation::SimulateCollectArgs;
 use crate::measurements::collect::{self, CollectArgs};
 use crate::measurements::members::{self, MembersArgs};
 use crate::measurements::schedule;
-use crate::measurements::sync::options::{Direction, SyncSetup};
+use crate::measurements::sync::options::{Direction, SyncOptions};
 use crate::reports::report;
 use crate::testbed::args::{CommonArgs, defaults};
 use crate::testbed::engine::{STRFRY, ZEOLITE};
@@ -28,14 +28,18 @@ pub(super) const SLOW_PAGED_SCENARIO: &str = "sync-slow-paged";
 /// The scenario `sync` with `--direction up`.
 pub(super) const UPLOAD_SCENARIO: &str = "sync-up";
 
+/// The scenario `sync` with `--running`.
+const RUNNING_SINK_SCENARIO: &str = "sync-running";
+
 /// The scenario `reconcile` with a smaller corpus.
 pub(super) const SMALL_RECONCILE_SCENARIO: &str = "reconcile-small";
 
 /// Scenarios that the page runs a second time, as `(name, built-in scenario, title)`.
-const VARIANTS: [(&str, &str, &str); 4] = [
+const VARIANTS: [(&str, &str, &str); 5] = [
     (SLOW_SYNC_SCENARIO, "sync", "Mirroring over a slow network link"),
     (SLOW_PAGED_SCENARIO, "sync-paged", "Mirroring by REQ over a slow network link"),
     (UPLOAD_SCENARIO, "sync", "Uploading"),
+    (RUNNING_SINK_SCENARIO, "sync", "Mirroring into a running relay"),
     (SMALL_RECONCILE_SCENARIO, "reconcile", "Reconciliation of a smaller set"),
 ];
 
@@ -79,6 +83,7 @@ const SCENARIO_PLAN: &[(&str, &str, Option<u64>, u32)] = &[
     ("query", "query-deflate", Some(100_000), 1),
     ("sync", "sync", Some(MILLION), README_ROUNDS),
     ("sync", "sync-paged", Some(MILLION), README_ROUNDS),
+    ("sync-running", RUNNING_SINK_SCENARIO, Some(MILLION), 1),
     ("first-copy", FIRST_COPY_SCENARIO, Some(MILLION), 1),
     ("sync-up", UPLOAD_SCENARIO, Some(100_000), 1),
     ("reconcile", SMALL_RECONCILE_SCENARIO, Some(100_000), 1),
@@ -131,7 +136,7 @@ pub(super) fn measure_scenarios(
         // nosfry has no sync command.
         common.engine.retain(|name| name != NOSFRY);
     }
-    let mut setup = SyncSetup::default();
+    let mut setup = SyncOptions::default();
     match section {
         "fanout" => {
             common.engine_file.push(NULL_SERVER_FILE.into());
@@ -142,11 +147,15 @@ pub(super) fn measure_scenarios(
         // strfry takes several minutes to receive a million events.
         "sync" if common.rounds.is_none() => setup.single_round_sink = Some(STRFRY),
         SLOW_SYNC_SCENARIO | SLOW_PAGED_SCENARIO => {
-            setup.options.round_trip_ms = Some(ROUND_TRIP_MS);
-            setup.options.mbit_per_s = Some(MBIT_PER_S);
+            setup.round_trip_ms = Some(ROUND_TRIP_MS);
+            setup.mbit_per_s = Some(MBIT_PER_S);
             setup.realistic = section == SLOW_SYNC_SCENARIO;
         }
-        UPLOAD_SCENARIO => setup.options.direction = Direction::Up,
+        RUNNING_SINK_SCENARIO => {
+            setup.running = true;
+            setup.source = Some(ZEOLITE.to_owned());
+        }
+        UPLOAD_SCENARIO => setup.direction = Direction::Up,
         // Relays keep different subsets of `network-v2`, which would add differences to reconcile.
         "reconcile" => common.corpus = "classic-v2".to_owned(),
         _ => {}

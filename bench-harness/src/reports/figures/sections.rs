@@ -80,6 +80,7 @@ pub(super) const REPORT_ONLY_SECTIONS: &[Section] = &[
     section("day", "", ReportOnly),
     section("messenger", "", ReportOnly),
     section("search", "", ReportOnly),
+    section("sync-running", "", ReportOnly),
     section("collecting", "", Collecting),
     section("members", "", Members),
 ];

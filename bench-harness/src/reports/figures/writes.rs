@@ -57,13 +57,11 @@ pub(super) fn transfer(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
     let rows = Rows::of(run, "transfer");
     let cpu = Metric::new("CPU, us/event", "figures.cpu_us_per_event");
     // An export can end before its memory has been sampled, so only the import's is shown.
-    let mut sizes = vec![
+    let sizes = [
         MEMORY,
         Metric::new("bytes/event", "figures.bytes_per_event"),
         Metric::new("after `compact`", "figures.compacted_bytes_per_event"),
     ];
-    // Results from 0.1.1 don't include the compacted size.
-    sizes.retain(|size| !rows.with_metric(*size).cases.is_empty());
     Ok(vec![rows.compare(&[RATE, cpu])?, rows.only_cases(&["import"]).compare(&sizes)?])
 }
 

@@ -7,11 +7,13 @@ use crate::reports::result_groups::Group;
 use crate::testbed::engine::STRFRY;
 
 /// Each entry is `(heading, value path, scale, decimal places)`.
-const COLUMNS: [(&str, &str, f64, usize); 9] = [
+const COLUMNS: [(&str, &str, f64, usize); 11] = [
     ("events", "figures.events", 1.0, 0),
     ("missing", MISSING_EVENTS_METRIC, 1.0, 0),
     ("seconds", "figures.seconds", 1.0, 2),
     ("events/s", "figures.events_per_s", 1.0, 0),
+    ("OK p99, ms", "figures.ok_p99_ms", 1.0, 1),
+    ("delivery p99, ms", "figures.delivery_p99_ms", 1.0, 1),
     ("MB down", "figures.down_bytes", 1e-6, 3),
     ("MB up", "figures.up_bytes", 1e-6, 3),
     ("sink CPU, us/event", "figures.sink_cpu_us_per_event", 1.0, 1),

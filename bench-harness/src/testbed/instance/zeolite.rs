@@ -4,8 +4,9 @@ use std::fs::{self, File};
 use std::process::Stdio;
 
 use anyhow::Context;
+use zeolite_loadgen::metrics_address;
 
-use super::Instance;
+use super::{Instance, http_get};
 use crate::testbed::process::Process;
 
 /// Lines with a name and a number, as in `/metrics` and the output of `stats`.
@@ -48,6 +49,11 @@ impl Instance<'_> {
     }
 
     pub(crate) fn metrics(&self) -> anyhow::Result<Metrics> {
-        self.get("/metrics", "text/plain").map(Metrics)
+        let response = self.get("/metrics", "text/plain")?;
+        match metrics_address(&response) {
+            Some(address) => http_get(address, "/metrics", "text/plain").map(Metrics),
+            // `cmp` also runs releases that serve the metrics on the clients' port.
+            None => Ok(Metrics(response)),
+        }
     }
 }

@@ -158,7 +158,9 @@ impl EffectiveBuilder {
                 }
                 is_newer_deleted |= self.deletion_by_id(info, info.author).is_some();
                 // Many relays let the author delete a gift wrap, and some even a deletion request.
+                // A relay may reject a request to vanish from another relay.
                 let is_disputed = info.is_malformed
+                    || (info.kind == Kind::VANISH && !info.is_vanish_request)
                     || self.is_deletion_target(info.id, info.author)
                     || (!info.recipients.is_empty() && self.is_removed_by(info, &info.author));
                 let may_be_missing = fate == Fate::Held && is_disputed;
