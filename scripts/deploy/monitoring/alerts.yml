@@ -9,7 +9,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} is not responding"
-          description: Check its log. If it is running, check the relay's metrics.listen or the mirror's --listen.
+          description: Check its log. If it is running, compare the target with the metrics URL in the relay's status, or with the mirror's --listen.
 
       - alert: ZeoliteUnhealthy
         # Averaged, because a relay that is retrying can look healthy for a moment. Cluster nodes that are not ready

@@ -10,7 +10,7 @@ scrape_configs:
   # The alert rules depend on this job name.
   - job_name: zeolite
     static_configs:
-      # The relay's metrics.listen.
+      # The relay's metrics port, which `zeolite-relay status` shows.
       - targets: ["127.0.0.1:7448"]
       # The --listen address of each zeolite-mirror. Not every machine runs one, so ZeoliteDown ignores an
       # optional target that has not responded in the last week.
