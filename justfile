@@ -276,11 +276,10 @@ bench-generator: build-programs
 # Releasing
 # ---------
 
-# Check the library crates' Rust API for breaking changes since a release; installs cargo-semver-checks if it is missing
+# Compile a release's examples and doc tests against the current crates
 [private]
-check-api RELEASE="5f42e312":
-    cargo semver-checks --version || cargo install --locked cargo-semver-checks
-    CARGO_BUILD_BUILD_DIR="$PWD/target/semver-checks/build" cargo semver-checks --baseline-rev {{RELEASE}} --release-type minor --workspace {{ if RELEASE =~ "^(a30e3b8|22e9b1c|4d834a8)" { "--exclude zeolite-client" } else { "" } }} {{ if RELEASE =~ "^(a30e3b8|22e9b1c|4d834a8|76b645e)" { "--exclude zeolite-cpu" } else { "" } }} --exclude zeolite-plugin --exclude zeolite-cli --exclude zeolite-bench --exclude zeolite-loadgen --exclude zeolite-testkit
+check-api RELEASE="f8a6686e":
+    scripts/check-api.sh {{RELEASE}}
 
 # Record a release's interface for the compatibility tests: `just freeze-release 22e9b1c target/release`
 [private]
@@ -370,40 +369,3 @@ bench-live CORPUS="":
 [private]
 bench-live-nostr-lmdb CORPUS:
     cargo run --release --manifest-path crates/db/compare/Cargo.toml -- {{CORPUS}}
-
-# Aliases for recipe names from earlier releases
-# ----------------------------------------------
-
-[private]
-build-relay: build-programs
-[private]
-bench-all *ARGS: (bench "all" ARGS)
-[private]
-bench-churn: (bench "churn")
-[private]
-bench-conns: (bench "connections")
-[private]
-bench-fanout: (bench "fanout")
-[private]
-bench-import: (bench "transfer")
-[private]
-bench-ingest: (bench "ingest")
-[private]
-bench-pairs: (bench-sync "1000000")
-[private]
-bench-query: (bench "query")
-[private]
-bench-slow: (bench "slow")
-[private]
-bench-sockets: (bench "fanout" "ingest" "query" "connections" "slow")
-[private]
-bench-schnorr: bench-bip340
-[private]
-differential-schnorr: differential-bip340
-[private]
-fuzz-schnorr: fuzz-bip340
-[private]
-check-nostr-tools: (check-clients "nostr-tools")
-[private]
-bench-report DIR: build-programs
-    target/release/zeolite-bench report {{DIR}}

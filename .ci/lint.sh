@@ -9,7 +9,7 @@ list_skips_at_exit
 
 SHELLCHECK_VERSION=0.11.0
 EXEMPT=.ci/lint/exempt.txt
-GENERATED=crates/relay/templates/vendor/library.min.js
+GENERATED=crates/relay/templates/vendor
 
 failed=()
 
@@ -52,7 +52,7 @@ find_files() {
   git ls-files -z --cached --others --exclude-standard >"$tools/files"
   while IFS= read -r -d '' file; do
     [ -f "$file" ] || continue
-    [ "$file" != "$GENERATED" ] || continue
+    [ "${file%/*}" != "$GENERATED" ] || continue
     case $file in
       *.d.ts | package.json | */package.json) types+=("$file") ;;
     esac

@@ -207,7 +207,8 @@ def page_damaged(relay: Relay) -> Steps:
 
 @fires("HistoryShrinking")
 def history_displaced(relay: Relay) -> Steps:
-    relay.start("store.events_bytes_max = '1 MiB'", "store.retention_s = 1")
+    exempt = "clients.exempt = ['127.0.0.1']"
+    relay.start("store.events_bytes_max = '1 MiB'", "store.retention_s = 1", exempt)
     yield
     for _ in range(28):
         relay.publish_note(LARGE_NOTE)

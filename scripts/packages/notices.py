@@ -88,8 +88,9 @@ def licence_texts(package: Package) -> list[str]:
 
 def page_library() -> str:
     """Return the licences at the top of the page's bundled JavaScript."""
-    code = (ROOT / "crates/relay/templates/vendor/library.min.js").read_text("utf-8")
-    return code[code.index("== ") : code.index("\n*/")]
+    bundles = sorted((ROOT / "crates/relay/templates/vendor").glob("*.min.js"))
+    codes = [bundle.read_text("utf-8") for bundle in bundles]
+    return "\n\n".join(code[code.index("== ") : code.index("\n*/")] for code in codes)
 
 
 def notices(target: str) -> str:

@@ -166,7 +166,7 @@ def upload(relay: Relay) -> Iterator[Row]:
 def live(relay: Relay) -> Iterator[Row]:
     missed = history(10)
     relay.publish(missed)
-    ours = Zeolite(relay.sandbox, url=relay.url, dir="both").start()
+    ours = Zeolite(relay.sandbox, url=relay.url, dir="both", private=False).start()
     yield judge_live("live, both ways", ours, relay, new_notes(), new_notes(), missed)
 
     ours.stop()
