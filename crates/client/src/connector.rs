@@ -12,7 +12,6 @@
 
 mod bandwidth;
 mod cached_limits;
-mod connection_header;
 mod dial;
 mod environment;
 mod failure;

@@ -36,11 +36,17 @@ pub(super) async fn exchange(
     body_bytes_max: usize,
 ) -> hyper::Result<Response<Bytes>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    let mut answer = pin!(async {
+    let exchange = async {
         let (head, body) = sender.send_request(request).await?.into_parts();
         let body = Limited::new(body, body_bytes_max).collect().await;
         Ok(Response::from_parts(head, body.map(|body| body.to_bytes()).unwrap_or_default()))
-    });
+    };
+    drive(connection, exchange).await
+}
+
+/// Runs an HTTP connection until `exchange` ends. A task of its own could outlive a timeout.
+pub(super) async fn drive<T>(connection: impl Future, exchange: impl Future<Output = T>) -> T {
+    let mut answer = pin!(exchange);
     tokio::select! {
         biased;
         answer = &mut answer => return answer,

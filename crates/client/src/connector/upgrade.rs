@@ -1,30 +1,24 @@
 //! The opening handshake of a WebSocket (RFC 6455, 4.1).
+//!
+//! It uses hyper directly. The client of fastwebsockets discards the headers of a rejection, and
+//! accepts no list such as `keep-alive, Upgrade` in `Connection`.
 
 use std::pin::Pin;
-use std::sync::Arc;
 
 use bytes::Bytes;
-use fastwebsockets::{WebSocketError, handshake};
+use fastwebsockets::handshake;
 use http_body_util::Full;
+use hyper::client::conn::http1;
 use hyper::header::{
     CONNECTION, HeaderName, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_EXTENSIONS,
     SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE,
 };
 use hyper::{HeaderMap, Method, Request, StatusCode};
 use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
-use tokio_util::io::InspectReader;
 use zeolite_websocket::ClientCompression;
 
-use super::connection_header::ConnectionHeaderFilter;
 use super::{DialError, DialFailure, Stream, http};
 use crate::address::RelayAddress;
-
-/// Maximum size of the response headers that we inspect. Proxies allow 4 to 16 kB.
-pub(super) const HEAD_BYTES_MAX: usize = 32 << 10;
-
-/// Matches hyper's limit on the number of headers.
-pub(super) const HEADERS_MAX: usize = 100;
 
 pub(super) struct Upgraded {
     pub stream: TokioIo<hyper::upgrade::Upgraded>,
@@ -46,23 +40,22 @@ pub(super) async fn upgrade(
     let mut request = request(address, offers_compression);
     let expected_accept = expected_accept_header(&mut request);
 
-    // fastwebsockets discards the headers of a rejection, so keep a copy of the response head.
-    let received = Arc::new(Mutex::new(Vec::new()));
-    let copy = Arc::downgrade(&received);
-    let (reader, writer) = tokio::io::split(stream);
-    let reader = InspectReader::new(ConnectionHeaderFilter::new(reader), move |bytes: &[u8]| {
-        if let Some(copy) = copy.upgrade() {
-            let mut copy = copy.lock();
-            let room = HEAD_BYTES_MAX - copy.len();
-            copy.extend_from_slice(&bytes[..bytes.len().min(room)]);
-        }
-    });
-    let executor = InlineExecutor::default();
-    let result = tokio::select! {
-        biased;
-        result = handshake::client(&executor, request, tokio::io::join(reader, writer)) => result,
-        never = executor.run() => match never {},
+    let failed = |error: hyper::Error| {
+        let failed = DialFailure::NoRelay.with_message(http::explain(address, &error));
+        UpgradeError::Failed(failed.transient_if(!error.is_parse()))
     };
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
+    let exchange = async {
+        let mut response = sender.send_request(request).await.map_err(failed)?;
+        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            return Err(UpgradeError::Rejected(response.status(), response.headers().clone()));
+        }
+        let upgraded = hyper::upgrade::on(&mut response).await.map_err(failed)?;
+        Ok((upgraded, response))
+    };
+    // Without the box, the compiler cannot prove that this function's future is `Send`.
+    let connection: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(connection.with_upgrades());
+    let (upgraded, response) = http::drive(connection, exchange).await?;
 
     let invalid = |what: &str| {
         UpgradeError::Failed(DialFailure::NoRelay.with_message(format!(
@@ -70,19 +63,11 @@ pub(super) async fn upgrade(
              check the address, and any proxy in front of the relay"
         )))
     };
-    let (socket, response) = match result {
-        Ok(accepted) => accepted,
-        Err(error) => {
-            return Err(match (parse_rejection(&received.lock()), error) {
-                (Some((status, headers)), _) => UpgradeError::Rejected(status, headers),
-                (None, WebSocketError::HTTPError(error)) => {
-                    let failed = DialFailure::NoRelay.with_message(http::explain(address, &error));
-                    UpgradeError::Failed(failed.transient_if(!error.is_parse()))
-                }
-                (None, _) => invalid("invalid headers"),
-            });
-        }
-    };
+    if !has_token(response.headers(), UPGRADE, "websocket")
+        || !has_token(response.headers(), CONNECTION, "upgrade")
+    {
+        return Err(invalid("invalid headers"));
+    }
     if response.headers().get(SEC_WEBSOCKET_ACCEPT) != Some(&expected_accept) {
         return Err(invalid("a wrong Sec-WebSocket-Accept"));
     }
@@ -96,7 +81,7 @@ pub(super) async fn upgrade(
         }
         _ => return Err(invalid("an extension that was not offered")),
     };
-    Ok(Upgraded { stream: socket.into_inner(), compression })
+    Ok(Upgraded { stream: TokioIo::new(upgraded), compression })
 }
 
 fn request(address: &RelayAddress, offers_compression: bool) -> Request<Full<Bytes>> {
@@ -122,54 +107,10 @@ fn expected_accept_header(request: &mut Request<Full<Bytes>>) -> HeaderValue {
     answer.headers()[SEC_WEBSOCKET_ACCEPT].clone()
 }
 
-/// Parses the status and headers of the first non-1xx response. Returns `None` after a 101.
-fn parse_rejection(mut received: &[u8]) -> Option<(StatusCode, HeaderMap)> {
-    loop {
-        let mut fields = [httparse::EMPTY_HEADER; HEADERS_MAX];
-        let mut response = httparse::Response::new(&mut fields);
-        let httparse::Status::Complete(length) = response.parse(received).ok()? else {
-            return None;
-        };
-        let status = StatusCode::from_u16(response.code?).ok()?;
-        if status == StatusCode::SWITCHING_PROTOCOLS {
-            return None;
-        }
-        if !status.is_informational() {
-            let headers = response.headers.iter().filter_map(|field| {
-                let name = HeaderName::try_from(field.name).ok()?;
-                Some((name, HeaderValue::from_bytes(field.value).ok()?))
-            });
-            return Some((status, headers.collect()));
-        }
-        received = &received[length..];
-    }
-}
-
-type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
-
-/// Runs the handshake's HTTP connection in the caller's task. A task of its own could outlive a
-/// timeout, or fail before the request is queued, which fastwebsockets prints to standard error.
-#[derive(Default)]
-struct InlineExecutor(Mutex<Option<Task>>);
-
-impl hyper::rt::Executor<Task> for InlineExecutor {
-    fn execute(&self, task: Task) {
-        *self.0.lock() = Some(task);
-    }
-}
-
-impl InlineExecutor {
-    /// Must be polled after the handshake.
-    async fn run(&self) -> std::convert::Infallible {
-        std::future::poll_fn(|context| {
-            let mut task = self.0.lock();
-            if task.as_mut().is_some_and(|task| task.as_mut().poll(context).is_ready()) {
-                *task = None;
-            }
-            std::task::Poll::Pending
-        })
-        .await
-    }
+/// Whether the comma-separated lists in the header `name` include `token`, in any case.
+fn has_token(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
+    let lists = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    lists.flat_map(|list| list.split(',')).any(|entry| entry.trim().eq_ignore_ascii_case(token))
 }
 
 #[cfg(test)]
@@ -182,21 +123,5 @@ mod tests {
         let key = HeaderValue::from_static("dGhlIHNhbXBsZSBub25jZQ==");
         request.headers_mut().insert(SEC_WEBSOCKET_KEY, key);
         assert_eq!(expected_accept_header(&mut request), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
-    }
-
-    #[test]
-    fn rejection_is_parsed_from_first_non_1xx_response() {
-        for (received, expected) in [
-            ("HTTP/1.1 429 Slow\r\nRetry-After: 3\r\n\r\nbody", Some((429, 1))),
-            ("HTTP/1.1 103 Hints\r\nLink: a\r\n\r\nHTTP/1.0 502\r\n\r\n", Some((502, 0))),
-            ("HTTP/1.1 101 Yes\r\n\r\nHTTP/1.1 404 No\r\n\r\n", None),
-            ("HTTP/1.1 429 Slow\r\nRetry-", None),
-            ("\x15\x03\x03", None),
-            ("", None),
-        ] {
-            let found = parse_rejection(received.as_bytes());
-            let found = found.map(|(status, headers)| (status.as_u16(), headers.len()));
-            assert_eq!(found, expected, "{received}");
-        }
     }
 }
