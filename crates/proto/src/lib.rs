@@ -71,7 +71,7 @@ pub use into_event::IntoEvent;
 pub use kind::{Kind, KindClass};
 pub use log_throttle::LogThrottle;
 pub use matcher::Matcher;
-pub use nip19::{decode_bech32, decode_bech32_tlv};
+pub use nip19::{bech32_tlv_values, decode_bech32, decode_bech32_tlv};
 pub use outcome::{Outcome, Prefix, Reason, RemovalCause, StorageLimit};
 pub use parse::{EventError, EventParser};
 pub use profile::profile_name;

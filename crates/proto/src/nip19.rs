@@ -14,15 +14,22 @@ pub fn decode_bech32(prefix: &str, text: &str) -> Option<[u8; 32]> {
 
 /// Decodes the TLV entry of type 0: the id in an `nevent`, or the key in an `nprofile`.
 pub fn decode_bech32_tlv(prefix: &str, text: &str) -> Option<[u8; 32]> {
-    let mut entries = &decode_bytes(prefix, text)?[..];
-    loop {
-        let ([entry_type, length], rest) = entries.split_first_chunk()?;
-        let (value, rest) = rest.split_at_checked(usize::from(*length))?;
-        if *entry_type == 0 {
-            return value.try_into().ok();
+    bech32_tlv_values(prefix, text, 0).first()?[..].try_into().ok()
+}
+
+/// Decodes the TLV entries of one type, in order. Empty if the prefix or checksum is wrong.
+pub fn bech32_tlv_values(prefix: &str, text: &str, wanted: u8) -> Vec<Vec<u8>> {
+    let mut entries = &decode_bytes(prefix, text).unwrap_or_default()[..];
+    let mut values = Vec::new();
+    while let Some(([entry_type, length], rest)) = entries.split_first_chunk()
+        && let Some((value, rest)) = rest.split_at_checked(usize::from(*length))
+    {
+        if *entry_type == wanted {
+            values.push(value.to_vec());
         }
         entries = rest;
     }
+    values
 }
 
 fn decode_bytes(prefix: &str, text: &str) -> Option<Vec<u8>> {

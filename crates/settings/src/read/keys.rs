@@ -1,8 +1,6 @@
 //! Parses pubkeys, event ids and event addresses in the formats clients show (NIP-19, NIP-21).
 
-use bech32::Bech32;
-use bech32::primitives::decode::CheckedHrpstring;
-use zeolite_proto::{EventId, PubKey, decode_bech32, decode_bech32_tlv};
+use zeolite_proto::{EventId, PubKey, bech32_tlv_values, decode_bech32, decode_bech32_tlv};
 
 use super::{ValueError, tidy};
 use crate::secrets::{SECRET_KEY, has_secret};
@@ -57,15 +55,10 @@ pub fn event_id(text: &str) -> Result<EventId, ValueError> {
 pub fn relay_hints(text: &str) -> Vec<String> {
     let text = text.to_ascii_lowercase();
     let words = text.split(|c: char| !c.is_ascii_alphanumeric());
-    let codes =
-        words.filter(|word| matches!(prefix_of(word), Some("nprofile" | "nevent" | "naddr")));
-    let mut hints = Vec::new();
-    for code in codes.filter_map(|code| CheckedHrpstring::new::<Bech32>(code).ok()) {
-        let entries: Vec<u8> = code.byte_iter().collect();
-        let urls = tlv_values(&entries, TLV_RELAY).filter_map(|url| str::from_utf8(url).ok());
-        hints.extend(urls.map(str::to_owned));
-    }
-    hints
+    let codes = words.filter_map(|word| Some((prefix_of(word)?, word)));
+    let codes = codes.filter(|(prefix, _)| matches!(*prefix, "nprofile" | "nevent" | "naddr"));
+    let urls = codes.flat_map(|(prefix, code)| bech32_tlv_values(prefix, code, TLV_RELAY));
+    urls.filter_map(|url| String::from_utf8(url).ok()).collect()
 }
 
 pub(super) fn parse_entity(text: &str) -> Result<Entity, ValueError> {
@@ -115,26 +108,9 @@ fn decode(prefix: &str, code: &str) -> Option<Entity> {
 }
 
 fn decode_address(code: &str) -> Option<String> {
-    let entries: Vec<u8> = CheckedHrpstring::new::<Bech32>(code).ok()?.byte_iter().collect();
-    let kind = u32::from_be_bytes(first_tlv_value(&entries, TLV_KIND)?.try_into().ok()?);
-    let author = PubKey(first_tlv_value(&entries, TLV_AUTHOR)?.try_into().ok()?);
-    let identifier = str::from_utf8(first_tlv_value(&entries, TLV_IDENTIFIER)?).ok()?;
+    let first = |wanted| bech32_tlv_values("naddr", code, wanted).into_iter().next();
+    let kind = u32::from_be_bytes(first(TLV_KIND)?.try_into().ok()?);
+    let author = PubKey(first(TLV_AUTHOR)?.try_into().ok()?);
+    let identifier = String::from_utf8(first(TLV_IDENTIFIER)?).ok()?;
     Some(format!("{kind}:{author}:{identifier}"))
-}
-
-fn first_tlv_value(entries: &[u8], wanted: u8) -> Option<&[u8]> {
-    tlv_values(entries, wanted).next()
-}
-
-fn tlv_values(mut entries: &[u8], wanted: u8) -> impl Iterator<Item = &[u8]> {
-    std::iter::from_fn(move || {
-        loop {
-            let ([entry_type, length], rest) = entries.split_first_chunk()?;
-            let (value, rest) = rest.split_at_checked(usize::from(*length))?;
-            entries = rest;
-            if *entry_type == wanted {
-                return Some(value);
-            }
-        }
-    })
 }
