@@ -3,7 +3,6 @@
 mod admin_help;
 mod init_and_invite;
 mod long_help;
-pub(crate) mod wrapping;
 
 use std::ffi::OsString;
 use std::num::NonZeroUsize;
@@ -19,17 +18,20 @@ use self::long_help::{
     BACKUP_HELP, EXAMPLES, EXPORT_HELP, IMPORT_HELP, RELOAD_HELP, REPAIR_HELP, RESTORE_HELP,
     RETENTION_HELP, SEED_HELP, TEMPORARY_HELP, UPGRADE_HELP,
 };
-use self::wrapping::wrap_help;
 
 /// The `--version` string of both binaries.
 pub(crate) static VERSION: LazyLock<String> = LazyLock::new(|| {
     format!("{} (store format {})", env!("CARGO_PKG_VERSION"), zeolite_store::FORMAT_VERSION)
 });
 
+/// The width of `--help`. It is fixed, because the sections after the flags are wrapped by hand.
+pub(crate) const HELP_COLUMNS: usize = 100;
+
 #[derive(Debug, Parser)]
 #[command(
     name = "zeolite-relay",
     version = VERSION.as_str(),
+    term_width = HELP_COLUMNS,
     about = "A Nostr relay that keeps its data in one directory and needs no configuration.",
     after_long_help = EXAMPLES,
     after_help = "With no command, it runs the relay. See --help for examples and exit codes."
@@ -338,16 +340,10 @@ impl Cli {
     /// Parses a command line. Unlike [`Parser::try_parse_from`], this merges the `--set` flags from
     /// before and after the subcommand.
     pub fn read(line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
-        let program = || {
-            let program = Self::command().mut_arg("set", |set| set.global(false));
-            let set = program.get_arguments().find(|arg| arg.get_id() == "set").cloned();
-            program.mut_subcommands(|command| command.args(set.clone()))
-        };
-        // clap reports `--help` as an error, so the help is wrapped only if parsing fails.
-        let line = Vec::from_iter(line);
-        let matches = program()
-            .try_get_matches_from(&line)
-            .or_else(|_| wrap_help(program()).try_get_matches_from(&line))?;
+        let program = Self::command().mut_arg("set", |set| set.global(false));
+        let set = program.get_arguments().find(|arg| arg.get_id() == "set").cloned();
+        let program = program.mut_subcommands(|command| command.args(set.clone()));
+        let matches = program.try_get_matches_from(line)?;
         let mut cli = Self::from_arg_matches(&matches)?;
         let after_command =
             matches.subcommand().and_then(|(_, command)| command.get_many::<String>("set"));

@@ -11,7 +11,6 @@ mod selection;
 mod store_run;
 
 use std::ffi::OsString;
-use std::fmt;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -79,14 +78,9 @@ fn run_command(cli: CommandLine) -> ExitCode {
 }
 
 /// A mistake in the command line that shows only once a running relay has been found.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct UsageError(String);
-
-impl fmt::Display for UsageError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
 
 fn run(cli: &CommandLine, selection: &Selection, resolved: &Resolved) -> anyhow::Result<Exit> {
     let config = &resolved.config;

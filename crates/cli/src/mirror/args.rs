@@ -13,8 +13,6 @@ use zeolite_mirror::{Budget, RelayAddress, Settings};
 use zeolite_proto::PubKey;
 use zeolite_settings::{Setting, Table, Value, from_reader, list, pubkey, read, switch};
 
-use crate::args::wrapping::wrap_help;
-
 /// A command line that describes one mirror. Each setting of `[[mirror]]` is a flag as well.
 #[derive(Debug, Parser)]
 #[command(
@@ -139,6 +137,7 @@ pub(crate) fn command() -> clap::Command {
     // `--from` and `--db` are optional, because the configuration file can supply both.
     let command = MirrorCli::command()
         .override_usage(USAGE)
+        .term_width(crate::args::HELP_COLUMNS)
         .mut_args(|arg| {
             if arg.get_id() == "from" {
                 arg.required(false).action(ArgAction::Append).value_parser(read_upstreams)
@@ -214,7 +213,7 @@ impl CommandLine {
         if let Some(first) = line.get_mut(1).filter(|first| **first == "help") {
             *first = "--help".into();
         }
-        let mut command = wrap_help(command());
+        let mut command = command();
         let matches = command.try_get_matches_from_mut(line)?;
         Self::from_matches(&matches).map_err(|why| command.error(ErrorKind::ValueValidation, why))
     }

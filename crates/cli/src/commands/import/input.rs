@@ -22,7 +22,6 @@ mod private_files;
 mod reader;
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Seek};
 use std::mem;
@@ -331,16 +330,9 @@ impl fmt::Display for EntryGroup {
 }
 
 /// An error that already gives the cause and the fix. Outer layers pass it through unchanged.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct UserFacingError(String);
-
-impl fmt::Display for UserFacingError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl Error for UserFacingError {}
 
 fn user_error(text: impl Into<String>) -> io::Error {
     io::Error::other(UserFacingError(text.into()))
