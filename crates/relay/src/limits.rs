@@ -221,6 +221,10 @@ pub(crate) const VERIFY_SPLIT_EVENTS_MIN: usize = 256;
 /// each. The next dequeued event waits for all of them.
 pub(crate) const IN_FLIGHT_COST_MAX: usize = 49_152;
 
+/// A mirror's events reach [`IN_FLIGHT_COST_MAX`] at this cost, because a sync keeps the pipeline
+/// full for minutes. It is 2.5 verifier batches, or a wait of about 20 ms for a client's event.
+pub(crate) const MIRROR_IN_FLIGHT_COST_MAX: usize = 20_480;
+
 /// Events per verifier batch in a process without clients, such as `zeolite-mirror`.
 pub(crate) const BULK_BATCH_EVENTS: usize = ADMIT_BATCH_EVENTS_MAX;
 

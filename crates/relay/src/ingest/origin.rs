@@ -323,6 +323,11 @@ impl Origin {
         matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.is_node())
     }
 
+    /// Whether a mirror with a single upstream has downloaded the event.
+    pub(crate) fn is_from_relay(&self) -> bool {
+        matches!(&self.source, Source::Mirror(batch, _) if matches!(batch.upstream.kind, UpstreamKind::Relay(_)))
+    }
+
     pub(crate) fn is_import(&self) -> bool {
         matches!(&self.source, Source::Mirror(batch, _) if matches!(batch.upstream.kind, UpstreamKind::Import))
     }

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
-use zeolite_mirror::{HostShare, Pool, Settings, Target};
+use zeolite_mirror::{HostShare, Pool, Target};
 
 use super::core_link::{CoreLink, Leases};
 use super::job::{Job, JobRequest, Privacy};
@@ -38,8 +38,8 @@ use crate::server::{Core, supervisor};
 pub(crate) struct MirrorSet {
     /// Started lazily, for the first mirror.
     runtime: Option<Runtime>,
-    /// Started lazily, for the first collector. Its threads run at a lower priority than clients'.
-    collector_runtime: Option<Runtime>,
+    /// Started lazily, for the first collector or job. Its threads yield to those of clients.
+    background_runtime: Option<Runtime>,
     pool: Option<Pool>,
     running: Vec<RunningMirror>,
     jobs: Vec<RunningJob>,
@@ -96,8 +96,8 @@ impl MirrorSet {
         self.running.iter().map(|mirror| &mirror.link).chain(of_jobs)
     }
 
-    /// Returns the runtime for this mirror, which is started if necessary.
-    fn runtime_for(&mut self, settings: &Settings) -> anyhow::Result<Handle> {
+    /// Returns the runtime for a mirror, which is started if necessary.
+    fn runtime_for(&mut self, is_background: bool) -> anyhow::Result<Handle> {
         let runtime = match &mut self.runtime {
             Some(runtime) => runtime,
             empty => {
@@ -105,12 +105,12 @@ impl MirrorSet {
                 empty.insert(runtime.context("cannot start the mirror runtime")?)
             }
         };
-        let runtime = match &mut self.collector_runtime {
-            _ if !settings.is_collector() => runtime,
+        let runtime = match &mut self.background_runtime {
+            _ if !is_background => runtime,
             Some(runtime) => runtime,
             empty => {
-                let runtime = supervisor::background_runtime("collector");
-                empty.insert(runtime.context("cannot start the collector runtime")?)
+                let runtime = supervisor::background_runtime("background");
+                empty.insert(runtime.context("cannot start the background runtime")?)
             }
         };
         Ok(runtime.handle().clone())
@@ -124,7 +124,7 @@ impl MirrorSet {
     ) -> anyhow::Result<PreparedJob> {
         let (link, linked) = watch::channel(self.leases.link(core));
         let job = Job::prepare(request, core, linked)?;
-        Ok(PreparedJob { runtime: self.runtime_for(&job.status.settings)?, job, link })
+        Ok(PreparedJob { runtime: self.runtime_for(true)?, job, link })
     }
 
     /// Spawns `serve`, which must run the job and end soon after it.
@@ -161,7 +161,7 @@ impl MirrorSet {
         share: Option<HostShare>,
     ) -> anyhow::Result<Vec<MirrorStatus>> {
         for setup in setups {
-            self.runtime_for(&setup.settings)?;
+            self.runtime_for(setup.settings.is_collector())?;
         }
         let Some(runtime) = self.runtime.as_ref().map(|runtime| runtime.handle().clone()) else {
             return Ok(Vec::new());
@@ -220,7 +220,7 @@ impl MirrorSet {
         let (mirror, status) = setup.dialer.clone().into_mirror(setup.settings.clone(), target);
         let watcher = self.spawn_watcher(&status, &core.app().metrics);
         let stop = CancellationToken::new();
-        let _context = match &self.collector_runtime {
+        let _context = match &self.background_runtime {
             Some(runtime) if setup.settings.is_collector() => Some(runtime.enter()),
             _ => None,
         };
@@ -286,7 +286,7 @@ impl MirrorSet {
         }
         self.pause();
         self.pool = None;
-        for runtime in self.collector_runtime.take().into_iter().chain(self.runtime.take()) {
+        for runtime in self.background_runtime.take().into_iter().chain(self.runtime.take()) {
             runtime.shutdown_timeout(MIRROR_THREADS_STOP_TIMEOUT);
         }
     }

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | `service` ([`runtime`]) | `service.rs` | signals, commands and TLS continue during a reload |
 //! | `mirror` ([`runtime`]) | `mirrors/set.rs` | unchanged mirrors stay connected |
-//! | `collector` ([`background_runtime`]) | `mirrors/set.rs` | the same, for the mirrors that yield to clients |
+//! | `background` ([`background_runtime`]) | `mirrors/set.rs` | the same, for collectors and jobs, which yield to clients |
 //! | `plugin` of a mirror | `ingest/stages/plugin/per_mirror.rs` | it ends with its mirror |
 //! | `predecessor` | `service/handover.rs` | it waits for the old process to exit in an upgrade |
 //! | the log's writer | `system/log.rs` | a process has one log |

@@ -14,8 +14,8 @@ use crate::ingest::checks::recheck::PolicyVersion;
 use crate::ingest::origin::{Origin, SenderId, Source};
 use crate::limits::{
     BULK_BATCH_EVENTS, BULK_COST_FACTOR, EVENT_BASE_COST, FAIR_QUEUE_QUANTUM, IN_FLIGHT_COST_MAX,
-    RECORD_BYTES_PER_COST, UNPROVEN_SENDER_COST, VERIFY_BATCH_COST_MAX, VERIFY_BATCH_EVENTS_MAX,
-    VERIFY_SPLIT_EVENTS_MIN,
+    MIRROR_IN_FLIGHT_COST_MAX, RECORD_BYTES_PER_COST, UNPROVEN_SENDER_COST, VERIFY_BATCH_COST_MAX,
+    VERIFY_BATCH_EVENTS_MAX, VERIFY_SPLIT_EVENTS_MIN,
 };
 use crate::metrics::activity::EventArrival;
 
@@ -177,16 +177,23 @@ impl State {
     }
 
     /// Gives senders their turns until the batch is full. The batch can be empty, if only first
-    /// turns were allowed and each sender's next event costs more than one turn.
+    /// turns were allowed and each sender's next event costs more than one turn. Also returns what
+    /// the batch has added to the in-flight cost.
     fn take_batch(&mut self, events_max: usize) -> (Vec<Submission>, usize) {
         let (mut submissions, mut cost) = (Vec::new(), 0);
         let cost_max = VERIFY_BATCH_COST_MAX * self.cost_factor();
+        let in_flight_before = self.in_flight_cost;
         while self.has_batch() && submissions.len() < events_max && cost < cost_max {
             let turn = self.submissions.dequeue_next_sender(Submission::cost, &mut submissions);
-            self.in_flight_cost += turn;
+            let is_mirrored = submissions.last().is_some_and(|last| last.origin.is_from_relay());
+            self.in_flight_cost += if is_mirrored && !self.is_bulk {
+                turn * IN_FLIGHT_COST_MAX / MIRROR_IN_FLIGHT_COST_MAX
+            } else {
+                turn
+            };
             cost += turn;
         }
-        (submissions, cost)
+        (submissions, self.in_flight_cost - in_flight_before)
     }
 }
 
@@ -310,11 +317,13 @@ impl Queue {
 #[cfg(test)]
 pub(crate) mod tests {
     use serde_json::{Value, json};
+    use tokio::sync::Semaphore;
     use zeolite_proto::EventParser;
     use zeolite_testkit::Factory;
 
     use super::*;
     use crate::conn::Conn;
+    use crate::ingest::origin::{MirrorBatch, Upstream, Verification};
     use crate::limits::SIGNATURE_STREAK_MIN;
 
     /// Unsigned events, each with `tags` indexed tags.
@@ -406,6 +415,38 @@ pub(crate) mod tests {
             let events = batch.submissions.len();
             assert!((1..=events_max).contains(&events), "{events} with {tags} tags");
         }
+    }
+
+    #[test]
+    fn mirror_has_fewer_events_in_flight_only_where_clients_may_wait() {
+        let cost_in_flight = |queue: Queue, upstream: Upstream| {
+            let (queue, conn) = (Arc::new(queue), Conn::for_tests(1));
+            let mut events = submissions(&conn, 300, 1_000);
+            let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().expect("a permit");
+            let (batch, _) =
+                MirrorBatch::new(300, Verification::Trusted, Arc::new(upstream), None, permit);
+            for (at, event) in events.iter_mut().enumerate() {
+                event.origin.source = Source::Mirror(Arc::clone(&batch), at);
+            }
+            queue.push(events);
+            let mut taken = Vec::new();
+            while queue.state.lock().needs_verifier() {
+                taken.extend(verify_next(&queue));
+            }
+            let cost: usize =
+                taken.iter().flat_map(|batch| &batch.submissions).map(Submission::cost).sum();
+            drop(taken);
+            assert_eq!(queue.state.lock().in_flight_cost, 0);
+            cost
+        };
+        let relay = || Upstream::relay("wss://relay.example");
+        let mirrored = cost_in_flight(Queue::new(1), relay());
+        assert!(
+            mirrored.abs_diff(MIRROR_IN_FLIGHT_COST_MAX) < 3 * FAIR_QUEUE_QUANTUM,
+            "{mirrored}"
+        );
+        assert!(cost_in_flight(Queue::new(1), Upstream::import()) >= IN_FLIGHT_COST_MAX);
+        assert!(cost_in_flight(Queue::for_bulk(1), relay()) > mirrored);
     }
 
     #[test]
