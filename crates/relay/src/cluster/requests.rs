@@ -4,7 +4,6 @@
 //! also covers its request, so it cannot be replayed for a different one.
 
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Context, ensure};
@@ -91,14 +90,9 @@ pub(super) struct StatusResponse {
 }
 
 /// The error for a peer that responds with 503 because it is at its connection limit.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("it answers {}", StatusCode::SERVICE_UNAVAILABLE)]
 pub(super) struct PeerBusy;
-
-impl fmt::Display for PeerBusy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "it answers {}", StatusCode::SERVICE_UNAVAILABLE)
-    }
-}
 
 #[derive(Serialize, Deserialize)]
 struct Envelope {

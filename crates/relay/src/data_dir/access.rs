@@ -12,9 +12,9 @@
 mod served_kinds;
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
-use std::{fmt, fs};
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
@@ -188,16 +188,9 @@ fn kind_numbers<'a>(kinds: impl IntoIterator<Item = &'a Kind>) -> BTreeSet<u16> 
 }
 
 /// The error for a configuration that would expose events that the store has kept private.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 struct ExposureError(String);
-
-impl fmt::Display for ExposureError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for ExposureError {}
 
 /// Whether a relay did not start because it would publish private events. Another start with the same
 /// configuration would fail too.

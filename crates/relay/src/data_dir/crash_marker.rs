@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
-use std::{fmt, thread};
+use std::thread;
 
 use anyhow::Context;
 use zeolite_store::{OpenError, ReadError, check_store};
@@ -23,16 +23,9 @@ pub(crate) struct CrashMarker {
 }
 
 /// The startup error for a corrupt store.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub(super) struct CorruptStoreError(String);
-
-impl fmt::Display for CorruptStoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for CorruptStoreError {}
 
 impl CrashMarker {
     pub(crate) fn watch(dir: &Path) -> Self {

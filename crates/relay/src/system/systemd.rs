@@ -4,6 +4,7 @@ use std::io;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -48,15 +49,8 @@ impl Drop for StartTimeoutExtender {
 }
 
 /// The total CPU time used by all threads of this process.
-#[allow(unsafe_code, reason = "the standard library has no such clock")]
 fn cpu_time() -> Duration {
-    // SAFETY: a `timespec` of zeros is a valid one, and the call writes to nothing else.
-    let time = unsafe {
-        let mut time: libc::timespec = std::mem::zeroed();
-        libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time);
-        time
-    };
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+    clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
 /// Whether systemd supervises us and can switch to a new main process. That is impossible if we are
