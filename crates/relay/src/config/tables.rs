@@ -278,8 +278,8 @@ settings! { pub struct ClientsConfig {
     sent_bytes_per_s: Option<u64> = "any", or("any", traffic());
     /// Burst size for clients.sent_bytes_per_s.
     sent_bytes_burst: u64 = 4 << 20, traffic();
-    /// Daily storage quota per IP address. On a public relay, "auto" means 1 % of
-    /// store.events_bytes_max.
+    /// Daily storage quota per IP address. On a public relay, "auto" means five days of its usual
+    /// traffic, but between 1 and 8 % of store.events_bytes_max.
     stored_bytes_per_day: Option<Option<usize>> = "auto",
         or("auto", or("any", size("1 KiB", "64 TiB")));
     /// Rate limit on events per second, per connection. The events also count towards the per-IP

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use zeolite_testkit::{Factory, RelayProcess, TestDir, eventually, ids_of, now, scaled};
 
 use super::DAY;
+use crate::shared_addresses::client_from_ip;
 use crate::support::test_dir;
 
 const LIMIT: &str = "--set store.events_bytes_max=1MiB --set store.retention_s=1";
@@ -69,6 +70,26 @@ fn store_with_history() -> (TestDir, Vec<Value>) {
 
 fn await_problem(dir: &TestDir, condition: &str) {
     eventually(condition, || dir.run("status --json --db db").stdout.contains(condition));
+}
+
+#[test]
+fn default_quota_lets_one_ip_address_carry_twice_the_usual_traffic_but_no_flood() {
+    const NOTES_PER_DAY: usize = 8;
+    let mut factory = Factory::new(1);
+    let mut note = |number: usize, at| factory.draft(number).at(at).padded_to(1_900).build();
+    let date = |number: usize| now() - DAY - number as u64 * DAY / NOTES_PER_DAY as u64;
+    let dir = test_dir();
+    let history = (0..60 * NOTES_PER_DAY).map(|number| note(number % 20, date(number)));
+    dir.write_lines("history", &Vec::from_iter(history));
+    dir.ok("import history --db db");
+    let public = "--set clients.events_per_s=20 --set clients.trusted_proxies=127.0.0.1";
+    let relay = dir.serve(&format!("db {LIMIT} {public}"));
+    let mut client = client_from_ip(&relay, "192.0.2.1");
+    let mut notes = (SPAMMER..SPAMMER + 50).map(|author| note(author, now()));
+    client.publish_all(&Vec::from_iter(notes.by_ref().take(2 * NOTES_PER_DAY)));
+    let mut answers = notes.map(|note| client.try_publish(&note).expect("an answer"));
+    let (_, reason) = answers.find(|(is_accepted, _)| !is_accepted).expect("a rejection");
+    assert!(reason.contains("daily storage quota"), "{reason}");
 }
 
 #[test]

@@ -37,8 +37,15 @@ use crate::system::clock;
 
 const FILE: &str = "addresses.json";
 
-/// The default quota is `store.events_bytes_max` divided by this.
+/// The default quota is at least `store.events_bytes_max` divided by this.
 const DEFAULT_QUOTA_DIVISOR: u64 = 100;
+
+/// The default quota also covers this many days of the relay's usual traffic, all of which may come
+/// through one proxy or mirror. Two daily uploads of twice the usual size can share a 30-hour window.
+const DEFAULT_QUOTA_USUAL_DAYS: u64 = 5;
+
+/// The default quota grows at most this many times, so one IP address cannot displace much history.
+const DEFAULT_QUOTA_GROWTH_MAX: u64 = 8;
 
 /// Deletions and requests to vanish are accepted up to this multiple of the quota. They are never
 /// evicted, so without a limit one IP address could fill the disk with them.
@@ -48,7 +55,7 @@ const DELETION_QUOTA_FACTOR: u64 = 2;
 const SAVES_PER_QUOTA: u64 = 16;
 
 pub(crate) struct DailyQuota {
-    /// The quota of each IP address.
+    /// The quota of each IP address, or the minimum of the default quota.
     bytes_max: Option<u64>,
     pub(crate) budget: Option<StoreBudget>,
     admins: Vec<PubKey>,
@@ -180,7 +187,11 @@ impl DailyQuota {
         event: EventRef<'_>,
         bytes: u64,
     ) -> Result<(), Reason> {
-        let Some(bytes_max) = self.bytes_max else { return Ok(()) };
+        let Some(mut bytes_max) = self.bytes_max else { return Ok(()) };
+        if let (None, Some(budget)) = (self.clients.stored_bytes_per_day, &self.budget) {
+            let usual_bytes = budget.usual_bytes_per_day().saturating_mul(DEFAULT_QUOTA_USUAL_DAYS);
+            bytes_max = usual_bytes.clamp(bytes_max, DEFAULT_QUOTA_GROWTH_MAX * bytes_max);
+        }
         let allowed = if is_request(event) { DELETION_QUOTA_FACTOR * bytes_max } else { bytes_max };
         let mut state = self.state.lock();
         let used = if bytes == 0 { Some(0) } else { state.usage.add(address, bytes, allowed) };
