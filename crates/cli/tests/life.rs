@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 49] = [
+const REGRESSION_SEEDS: [u64; 50] = [
     40,
     39_555_266,
     200_550_122,
@@ -16,6 +16,7 @@ const REGRESSION_SEEDS: [u64; 49] = [
     1_373_832_536,
     1_678_235_070,
     1_776_947_667,
+    1_792_764_501,
     1_974_966_531,
     2_013_302_126,
     2_098_746_098,

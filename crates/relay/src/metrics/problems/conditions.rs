@@ -50,7 +50,7 @@ conditions! {
     DiskPressure: Error = "disk_pressure",
         "Remove other files from the disk, or enlarge it. Evicting or deleting events does not \
          shrink the store's file.";
-    /// Eviction has halved how far back the history reaches, within a week.
+    /// Eviction has shortened the history by a third within a week.
     HistoryShrinking: Warning = "history_shrinking",
         "Raise `store.events_bytes_max`, or find the source of the traffic with \
          `admin listtopclients` and `admin listtopauthors`.";

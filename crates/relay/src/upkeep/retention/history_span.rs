@@ -58,7 +58,7 @@ impl HistorySpan {
         }
     }
 
-    /// Returns a warning if eviction has halved the span. `watermark` is its value after the pass.
+    /// Returns a warning if eviction has cut the span by a third. `watermark` is its value after the pass.
     pub(super) fn shrinkage_warning(
         &mut self,
         watermark: Option<Timestamp>,
@@ -69,7 +69,7 @@ impl HistorySpan {
         self.since = self.since.max(watermark);
         let current = hours_since(watermark.and(self.since)?, now);
         let longest = *self.days.values().max()?;
-        (2 * (current + 1) <= longest).then(|| {
+        (3 * (current + 1) <= 2 * longest).then(|| {
             let needed_bytes = usual_bytes_per_day.saturating_mul(longest) / 24;
             let fitting = limit_setting(needed_bytes.max(bytes_max / (current + 1) * longest));
             let [current, longest] = [current, longest].map(|hours| hours as f64 / 24.0);
