@@ -33,8 +33,8 @@ const IDLE_FILL_DAYS: u64 = 365;
 /// In the rationed quarter, a key or an IP address may have used 1/N of what is open to it.
 const SHARE_DIVISOR: u64 = 2;
 
-/// A sender of messages gets a smaller share, since only the IP address tells spam apart. A flood
-/// from N addresses leaves 40/(N + 40) to the others.
+/// A sender of messages gets a smaller share, since only the IP address tells spam apart. It shrinks
+/// with the square of what is left, so N addresses that take theirs in turn leave 40/(N + 40).
 const MESSAGE_SHARE_DIVISOR: u64 = 40;
 
 /// The width of [`RecentBytes`], 256 KiB per row. One sender in 10,000 collides in both rows with a
@@ -252,8 +252,10 @@ impl Budget {
         let is_accepted = match self.standing(write, is_known) {
             Standing::Regular => true,
             Standing::Message => {
+                let divisor = quarter.saturating_mul(2 * MESSAGE_SHARE_DIVISOR)
+                    / left.saturating_sub(quarter).max(1);
                 fits(3 * quarter, by_sender, SHARE_DIVISOR)
-                    || fits(quarter, by_sender, MESSAGE_SHARE_DIVISOR)
+                    || fits(quarter, by_sender, divisor.max(MESSAGE_SHARE_DIVISOR))
             }
             Standing::Unknown if write.is_message => {
                 fits(3 * quarter, by_sender, MESSAGE_SHARE_DIVISOR)

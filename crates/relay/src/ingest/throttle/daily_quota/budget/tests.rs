@@ -207,6 +207,28 @@ fn regular_users_and_messages_to_them_get_through_a_flood_from_300_addresses() {
 }
 
 #[test]
+fn messages_get_through_a_flood_that_uses_up_one_address_after_another() {
+    for_seeds(1, |rng| {
+        let mut relay = Relay::new(Path::Tor, rng);
+        relay.budget.set_limit(8 * LIMIT_EVENTS * EVENT_BYTES);
+        for address in 0..FLOOD_ADDRESSES {
+            loop {
+                let write =
+                    Write { route: Route::Client(hash(address)), ..relay.write(AllInboxes) };
+                if !relay.offer(AllInboxes, write) {
+                    break;
+                }
+            }
+        }
+        for _ in 0..USUAL_EVENTS {
+            let write = relay.write(Messages);
+            relay.offer(Messages, write);
+        }
+        assert_at_least("one address after another", relay.accepted(&[Messages]), 0.9);
+    });
+}
+
+#[test]
 fn regular_users_get_through_a_flood_that_shares_their_path() {
     for_seeds(1, |rng| {
         for (flood, path) in [OneKey, FreshKeys, AllInboxes].into_iter().zip(&PATHS[1..]) {
