@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use bytesize::ByteSize;
+
 use crate::metrics::problems::{Condition, Problems};
 
 /// How long an eviction remains in the problem reports.
@@ -32,7 +34,7 @@ impl EvictionProblems {
 
     pub(super) fn report(&self, problems: &Problems, bytes_max: u64, exempt_bytes: u64) {
         let disk_events: u64 = self.hours.iter().map(|(_, events)| events).sum();
-        let limit = format_mib(bytes_max);
+        let limit = ByteSize(bytes_max);
 
         let disk = || {
             format!(
@@ -46,14 +48,10 @@ impl EvictionProblems {
             format!(
                 "profiles, lists and other events that are never evicted take {} in addition to \
                  store.events_bytes_max ({limit})",
-                format_mib(exempt_bytes)
+                ByteSize(exempt_bytes)
             )
         };
         let is_large = exempt_bytes > bytes_max / EXEMPT_SHARE_DIVISOR;
         problems.set(Condition::ExemptEventsGrow, is_large.then(exempt));
     }
-}
-
-fn format_mib(bytes: u64) -> String {
-    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
 }
