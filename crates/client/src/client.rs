@@ -51,7 +51,7 @@ pub enum Requester {
     Upload,
 }
 
-const ASKER_COUNT: usize = Requester::Upload as usize + 1;
+const REQUESTER_COUNT: usize = Requester::Upload as usize + 1;
 
 /// Identifies a request. Ids are never reused, so late responses can be recognised.
 pub type RequestId = u64;
@@ -73,7 +73,7 @@ pub enum Ending {
 struct OpenRequest {
     id: RequestId,
     sub: Box<str>,
-    asker: Requester,
+    requester: Requester,
     sent_at: Duration,
     bytes: usize,
     filters: usize,
@@ -124,7 +124,7 @@ pub struct Client {
     is_up: bool,
     pub(crate) connected_at: Duration,
     actions: VecDeque<Action>,
-    knowledge: LearnedLimits,
+    learned: LearnedLimits,
     pacer: RequestPacer,
     login: Login,
     requests: Vec<OpenRequest>,
@@ -139,7 +139,7 @@ pub struct Client {
     /// A notice that has accompanied successful responses, and so is not treated as an error.
     harmless_notice: Option<String>,
     /// The current series of rejections for each `Requester`, cleared by a successful response.
-    rejection_streaks: [Option<RejectionStreak>; ASKER_COUNT],
+    rejection_streaks: [Option<RejectionStreak>; REQUESTER_COUNT],
     refusals: u64,
     /// The largest request that the relay has answered.
     largest_accepted_bytes: usize,
@@ -184,11 +184,11 @@ impl Client {
     }
 
     pub fn known(&self) -> &LearnedLimits {
-        &self.knowledge
+        &self.learned
     }
 
     pub fn known_mut(&mut self) -> &mut LearnedLimits {
-        &mut self.knowledge
+        &mut self.learned
     }
 
     pub fn login(&self) -> &Login {
@@ -210,7 +210,7 @@ impl Client {
     pub fn connect(&mut self, limits: RelayLimits) {
         self.is_up = true;
         self.connected_at = self.now;
-        self.knowledge.set_advertised_limits(limits);
+        self.learned.set_advertised_limits(limits);
         self.login.connect(self.now);
         self.note_progress();
     }
@@ -233,14 +233,14 @@ impl Client {
     /// Lowers the request size limit, unless `bytes` is small or such a size has succeeded before.
     pub fn suspect_size(&mut self, bytes: usize) {
         if bytes > self.largest_accepted_bytes.max(SAFE_REQUEST_BYTES) {
-            self.knowledge.lower_request_size_limit(bytes);
+            self.learned.lower_request_size_limit(bytes);
         }
     }
 
     /// Clears rejection streaks and inferred limits, so that abandoned requests can be retried.
     pub fn renew(&mut self) {
         self.rejection_streaks = Default::default();
-        self.knowledge.reset_inferred_limits();
+        self.learned.reset_inferred_limits();
     }
 
     pub fn push_action(&mut self, action: Action) {
@@ -290,7 +290,7 @@ impl Client {
     pub fn may_ask(&self) -> bool {
         let unanswered = self.pending_requests();
         let has_room = unanswered < self.pacer.in_flight_max()
-            && self.requests.len() + 1 < self.knowledge.subscriptions_max();
+            && self.requests.len() + 1 < self.learned.subscriptions_max();
         self.may_send() && self.queued_closes.is_empty() && (unanswered == 0 || has_room)
     }
 
@@ -300,7 +300,7 @@ impl Client {
 
     /// Whether any request is pending, apart from live subscriptions, which have their own timeout.
     pub fn is_asking(&self) -> bool {
-        self.requests.iter().any(|request| request.asker != Requester::Tail)
+        self.requests.iter().any(|request| request.requester != Requester::Tail)
     }
 
     pub fn send(&mut self, text: String) {
@@ -314,8 +314,8 @@ impl Client {
         (self.last_id, format!("{letter}{}", self.last_id).into())
     }
 
-    pub fn ask(&mut self, asker: Requester, filters: &[Filter]) -> RequestId {
-        let (id, sub) = self.new_sub(match asker {
+    pub fn ask(&mut self, requester: Requester, filters: &[Filter]) -> RequestId {
+        let (id, sub) = self.new_sub(match requester {
             Requester::Tail => LIVE_SUB_PREFIX,
             Requester::Paging => 'p',
             Requester::LoginPrompt | Requester::Probe => 'c',
@@ -326,11 +326,11 @@ impl Client {
         let request = OpenRequest {
             id,
             sub,
-            asker,
+            requester,
             sent_at,
             bytes,
             filters: filters.len(),
-            is_by_ids: asker != Requester::Tail
+            is_by_ids: requester != Requester::Tail
                 && filters.iter().all(|filter| filter.ids.is_some()),
             events: 0,
             is_live: false,
@@ -379,7 +379,7 @@ impl Client {
 /// The outcome of a request, addressed to the component that sent it.
 #[derive(Debug)]
 pub struct Reply {
-    pub asker: Requester,
+    pub requester: Requester,
     pub id: RequestId,
     pub ending: Ending,
 }

@@ -74,9 +74,9 @@ pub struct RelayQuirks {
 
 #[derive(Debug)]
 pub struct LearnedLimits {
-    habits: RelayQuirks,
+    quirks: RelayQuirks,
     advertised: RelayLimits,
-    /// The effective list limits: those in `habits`, lowered further by rejections.
+    /// The effective list limits: those in `quirks`, lowered further by rejections.
     lists: ListLimits,
     /// The rejection of a filter without `kinds`. Retained even if listing kinds did not help.
     kindless_refusal: Option<Refused>,
@@ -94,7 +94,7 @@ pub struct LearnedLimits {
 impl Default for LearnedLimits {
     fn default() -> Self {
         Self {
-            habits: RelayQuirks::default(),
+            quirks: RelayQuirks::default(),
             advertised: RelayLimits::default(),
             lists: ListLimits::default(),
             kindless_refusal: None,
@@ -108,34 +108,34 @@ impl Default for LearnedLimits {
 }
 
 impl LearnedLimits {
-    pub fn restore(&mut self, habits: RelayQuirks) {
-        self.lists = habits.lists;
-        self.habits = habits;
+    pub fn restore(&mut self, quirks: RelayQuirks) {
+        self.lists = quirks.lists;
+        self.quirks = quirks;
     }
 
-    pub fn habits(&self) -> &RelayQuirks {
-        &self.habits
+    pub fn quirks(&self) -> &RelayQuirks {
+        &self.quirks
     }
 
-    pub fn habits_mut(&mut self) -> &mut RelayQuirks {
-        &mut self.habits
+    pub fn quirks_mut(&mut self) -> &mut RelayQuirks {
+        &mut self.quirks
     }
 
     pub fn note_contradiction(&mut self, how: String) {
-        self.habits.contradiction = Some(how);
+        self.quirks.contradiction = Some(how);
     }
 
     pub fn note_no_negentropy(&mut self, text: String, wall: Timestamp) {
-        self.habits.no_negentropy = Some((wall.0, text));
+        self.quirks.no_negentropy = Some((wall.0, text));
     }
 
     pub fn forget_no_negentropy(&mut self) {
-        self.habits.no_negentropy = None;
+        self.quirks.no_negentropy = None;
     }
 
     /// The relay's rejection, if it has recently reported NIP-77 as unsupported.
     pub fn no_negentropy(&self, wall: Timestamp) -> Option<Refused> {
-        let (at, text) = self.habits.no_negentropy.as_ref()?;
+        let (at, text) = self.quirks.no_negentropy.as_ref()?;
         let is_recent = (*at..at.saturating_add(NO_NEGENTROPY_TTL_S)).contains(&wall.0);
         is_recent.then(|| Refused::new(Refusal::Final, text))
     }
@@ -160,17 +160,17 @@ impl LearnedLimits {
     }
 
     pub fn note_checked_people(&mut self, people: usize) {
-        self.habits.checked_people = self.habits.checked_people.max(people);
+        self.quirks.checked_people = self.quirks.checked_people.max(people);
     }
 
     pub fn note_checked_lists(&mut self) {
-        self.habits.checked_lists = Some(self.lists);
+        self.quirks.checked_lists = Some(self.lists);
     }
 
     /// Records that the relay silently truncated this list.
     pub fn note_cut_list(&mut self, list: List, filter: &Filter) {
-        self.habits.checked_people = 0;
-        self.habits.lists.shorten(list, filter);
+        self.quirks.checked_people = 0;
+        self.quirks.lists.shorten(list, filter);
         self.lists.shorten(list, filter);
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   publisher                                             sends events until each has an outcome
 //!     |    upload --> client --> pacer, login, refusal    decide without IO
-//!     |                 +------> knowledge --> filter_chunks --> kind_rules
+//!     |                 +------> learned_limits --> filter_chunks --> kind_rules
 //!     +--> reconnect                                      when to dial again, and when to give up
 //!     +--> connection --> connector --> hosts, guard, proxy, address
 //! ```

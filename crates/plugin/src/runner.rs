@@ -24,7 +24,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[non_exhaustive]
 pub struct Decision {
     pub token: u64,
-    pub ruling: PluginVerdict,
+    pub verdict: PluginVerdict,
     /// The plugin's response, if it has rejected the event.
     pub response: Vec<u8>,
     /// The plugin failure, if any, that forced a verdict without the plugin's response.
@@ -164,12 +164,12 @@ impl Runner {
                         self.terminated = Some(child.terminate());
                     }
                 }
-                PluginEffect::Ruled { token, ruling } => {
+                PluginEffect::Decided { token, verdict } => {
                     let response =
-                        if ruling == PluginVerdict::Accept { Vec::new() } else { line.to_vec() };
+                        if verdict == PluginVerdict::Accept { Vec::new() } else { line.to_vec() };
                     self.decisions.push(Decision {
                         token,
-                        ruling,
+                        verdict,
                         response,
                         failure: self.failure,
                     });

@@ -62,9 +62,9 @@ pub enum PluginEffect {
     /// Kill the child, and ignore any further output from it.
     Kill,
     /// The verdict on the event that the caller submitted with this token.
-    Ruled {
+    Decided {
         token: u64,
-        ruling: PluginVerdict,
+        verdict: PluginVerdict,
     },
     Fault(PluginFault),
 }
@@ -138,7 +138,7 @@ impl PluginState {
         }
     }
 
-    /// Submits an event, with `line` as the encoded request. Each token gets exactly one ruling.
+    /// Submits an event, with `line` as the encoded request. Each token gets exactly one verdict.
     /// The queue is unbounded, so the caller must limit the number of outstanding requests.
     pub fn ask(&mut self, now: Duration, token: u64, id: EventId, line: Vec<u8>) {
         let token = Some(token);
@@ -180,7 +180,7 @@ impl PluginState {
         if matches!(self.child, ChildState::Down { .. }) {
             return;
         }
-        let Some((id, ruling)) = parse_response(line) else {
+        let Some((id, verdict)) = parse_response(line) else {
             return self.effects.push_back(PluginEffect::Fault(PluginFault::Garbage));
         };
         // Linear search is fine, because most responses arrive in request order.
@@ -192,9 +192,9 @@ impl PluginState {
         self.active_at = now;
         self.has_responded = true;
         self.just_passed_probe = token.is_none();
-        if let Some(ruling) = ruling {
+        if let Some(verdict) = verdict {
             self.probation = None;
-            self.emit_ruling(token, ruling);
+            self.emit_verdict(token, verdict);
         } else {
             self.probation = Some(PLUGIN_PROBATION_AFTER_FAILURE);
             self.effects.push_back(PluginEffect::Fault(PluginFault::Garbage));
@@ -353,16 +353,16 @@ impl PluginState {
     }
 
     fn apply_fail_mode(&mut self, token: Option<u64>, refusal: Reason) {
-        let ruling = match self.rules.plugin_fail {
+        let verdict = match self.rules.plugin_fail {
             FailMode::Closed => PluginVerdict::Reject(refusal),
             FailMode::Open => PluginVerdict::Accept,
         };
-        self.emit_ruling(token, ruling);
+        self.emit_verdict(token, verdict);
     }
 
-    fn emit_ruling(&mut self, token: Option<u64>, ruling: PluginVerdict) {
+    fn emit_verdict(&mut self, token: Option<u64>, verdict: PluginVerdict) {
         if let Some(token) = token {
-            self.effects.push_back(PluginEffect::Ruled { token, ruling });
+            self.effects.push_back(PluginEffect::Decided { token, verdict });
         }
     }
 }

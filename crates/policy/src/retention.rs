@@ -83,7 +83,7 @@ impl Retention {
         self.archive_age_s_max.is_some_and(|max| event.is_older(max, now))
     }
 
-    pub fn fate(&self, event: EventRef<'_>, now: Timestamp) -> RetentionClass {
+    pub fn classify(&self, event: EventRef<'_>, now: Timestamp) -> RetentionClass {
         let (kind, author) = (event.kind(), event.pubkey());
         // Deletions and vanish requests must stay, to keep their targets out (NIP-09, NIP-62).
         if matches!(kind, Kind::DELETION | Kind::VANISH) {
@@ -103,7 +103,7 @@ impl Retention {
     /// Whether an event is exempt from both age-based removal and eviction. This depends only on
     /// its kind and author.
     pub fn exempts(&self, event: EventRef<'_>) -> bool {
-        self.fate(event, Timestamp(0)) == RetentionClass::Kept
+        self.classify(event, Timestamp(0)) == RetentionClass::Kept
     }
 
     /// Like [`Self::exempts`], but false for replaceable events that no rule matches.

@@ -31,58 +31,54 @@ impl Client {
         let at = self.request_index(sub)?;
         let request = &mut self.requests[at];
         request.events += 1;
-        self.knowledge.record_event_size(event);
-        Some((request.asker, request.id))
+        self.learned.record_event_size(event);
+        Some((request.requester, request.id))
     }
 
     pub fn take_eose(&mut self, sub: &str, hint: EoseHint) -> Option<Reply> {
         let at = self.request_index(sub).filter(|at| !self.requests[*at].is_live)?;
         self.note_progress();
         let request = &mut self.requests[at];
-        let OpenRequest { id, asker, sent_at, bytes, filters, events, .. } = *request;
+        let OpenRequest { id, requester, sent_at, bytes, filters, events, .. } = *request;
         let mut notice = request.notice.take();
         if let Some(NoticeDuringRequest { refusal: None, text, .. }) = &notice {
             if events > 0 {
                 self.harmless_notice = Some(text.clone());
             }
-            if asker == Requester::Tail || self.harmless_notice.as_ref() == Some(text) {
+            if requester == Requester::Tail || self.harmless_notice.as_ref() == Some(text) {
                 notice = None;
             }
         }
         if let Some(notice) = notice.take_if(|_| events == 0) {
-            let ending = self.ending_after_notice(asker, sent_at, notice);
+            let ending = self.ending_after_notice(requester, sent_at, notice);
             self.close(id);
-            return Some(Reply { asker, id, ending });
+            return Some(Reply { requester, id, ending });
         }
-        self.note_answer(asker, sent_at, bytes);
-        if asker == Requester::Tail {
+        self.note_answer(requester, sent_at, bytes);
+        if requester == Requester::Tail {
             self.requests[at].is_live = true;
         } else {
             // A multi-filter result says nothing about the per-filter result limit.
-            self.knowledge.record_result_count(if filters == 1 { events } else { 0 });
+            self.learned.record_result_count(if filters == 1 { events } else { 0 });
             self.close(id);
         }
         let is_clean = notice.is_none();
         let hint = if is_clean { hint } else { EoseHint::None };
-        Some(Reply { asker, id, ending: Ending::Answered { hint, is_clean } })
+        Some(Reply { requester, id, ending: Ending::Answered { hint, is_clean } })
     }
 
     pub fn take_closed(&mut self, sub: &str, text: &str) -> Option<Reply> {
         let at = self.request_index(sub)?;
         self.note_progress();
         let request = self.requests.remove(at);
-        let OpenRequest { id, asker, sent_at, is_live, .. } = request;
+        let OpenRequest { id, requester, sent_at, is_live, .. } = request;
         let refused = Refused::new(Refusal::of_request(text, None), text);
         if self.closed_means_eose(&request, &refused) {
-            self.note_answer(asker, sent_at, request.bytes);
-            self.knowledge.record_result_count(if request.filters == 1 {
-                request.events
-            } else {
-                0
-            });
+            self.note_answer(requester, sent_at, request.bytes);
+            self.learned.record_result_count(if request.filters == 1 { request.events } else { 0 });
             let is_clean = request.notice.is_none();
             return Some(Reply {
-                asker,
+                requester,
                 id,
                 ending: Ending::Answered { hint: EoseHint::None, is_clean },
             });
@@ -91,9 +87,12 @@ impl Client {
         if let Some(wait) = refused.retry_delay() {
             self.pacer.wait_until(self.now + wait);
         }
-        let ending =
-            if is_live { Ending::Refused(refused) } else { self.judge(asker, sent_at, refused) };
-        Some(Reply { asker, id, ending })
+        let ending = if is_live {
+            Ending::Refused(refused)
+        } else {
+            self.judge(requester, sent_at, refused)
+        };
+        Some(Reply { requester, id, ending })
     }
 
     /// Whether a `CLOSED` should be treated as `EOSE`. The chorus relay sends an empty one after a
@@ -102,7 +101,7 @@ impl Client {
         if refused.text.is_empty() {
             return request.is_by_ids;
         }
-        let may_be_redacted = request.asker != Requester::Tail
+        let may_be_redacted = request.requester != Requester::Tail
             && refused.may_mean_withheld_events()
             && !self.login.may_succeed_after(request.sent_at);
         if may_be_redacted
@@ -154,15 +153,15 @@ impl Client {
         };
         let mut replies = Vec::new();
         while let Some(request) = self.requests.iter_mut().find(|request| is_dropped(request)) {
-            let OpenRequest { id, asker, sent_at, bytes, .. } = *request;
+            let OpenRequest { id, requester, sent_at, bytes, .. } = *request;
             let notice = request.notice.take().expect("dropped requests have a notice");
             if notice.refusal == Some(Refusal::TooLarge) {
                 self.suspect_size(bytes);
             }
             replies.push(Reply {
-                asker,
+                requester,
                 id,
-                ending: self.ending_after_notice(asker, sent_at, notice),
+                ending: self.ending_after_notice(requester, sent_at, notice),
             });
             self.close(id);
         }
@@ -175,8 +174,8 @@ impl Client {
         let early = self.requests.iter().filter(|request| request.sent_at < sent_before);
         let replies: Vec<Reply> = early
             .filter(|request| !request.is_live && request.events == 0 && request.notice.is_none())
-            .map(|&OpenRequest { asker, id, .. }| Reply {
-                asker,
+            .map(|&OpenRequest { requester, id, .. }| Reply {
+                requester,
                 id,
                 ending: Ending::Again(Refusal::Unclear),
             })
@@ -187,7 +186,7 @@ impl Client {
 
     fn ending_after_notice(
         &mut self,
-        asker: Requester,
+        requester: Requester,
         sent_at: Duration,
         notice: NoticeDuringRequest,
     ) -> Ending {
@@ -196,12 +195,12 @@ impl Client {
             Some(kind) if notice.is_unambiguous => kind,
             _ => Refusal::Unclear,
         };
-        self.judge(asker, sent_at, Refused::new(kind, notice.text))
+        self.judge(requester, sent_at, Refused::new(kind, notice.text))
     }
 
     /// Records a successful response to a message of size `bytes` that was sent at `sent_at`.
-    pub fn note_answer(&mut self, asker: Requester, sent_at: Duration, bytes: usize) {
-        self.rejection_streaks[asker as usize] = None;
+    pub fn note_answer(&mut self, requester: Requester, sent_at: Duration, bytes: usize) {
+        self.rejection_streaks[requester as usize] = None;
         self.largest_accepted_bytes = self.largest_accepted_bytes.max(bytes);
         self.pacer.on_success(sent_at);
     }
@@ -212,9 +211,9 @@ impl Client {
     }
 
     /// Decides whether to retry a rejected message that was sent at `sent_at`, and applies backoff.
-    pub fn judge(&mut self, asker: Requester, sent_at: Duration, refused: Refused) -> Ending {
+    pub fn judge(&mut self, requester: Requester, sent_at: Duration, refused: Refused) -> Ending {
         let now = self.now;
-        if asker != Requester::Upload {
+        if requester != Requester::Upload {
             self.refusals += 1;
             self.pacer.on_rejection(now);
             if refused.is_about_kinds() {
@@ -236,7 +235,7 @@ impl Client {
                 return Ending::Refused(refused);
             }
         };
-        let streak = self.rejection_streaks[asker as usize].get_or_insert_with(|| {
+        let streak = self.rejection_streaks[requester as usize].get_or_insert_with(|| {
             RejectionStreak { since: now, text: refused.text.clone(), text_since: now }
         });
         if streak.text != refused.text {
@@ -250,7 +249,7 @@ impl Client {
             return Ending::Refused(refused);
         }
         if refused.kind == Refusal::Crowded {
-            self.knowledge.record_subscription_limit(self.requests.len());
+            self.learned.record_subscription_limit(self.requests.len());
         }
         if refused.kind == Refusal::RateLimited {
             self.pacer.slow_down(now, sent_at);

@@ -128,7 +128,7 @@ impl LearnedLimits {
             NextStep::ShortenList(list, size) => self.lists.lower_limit(*list, *size),
             NextStep::NameAllKinds => self.note_kindless_refusal(refused.clone()),
             NextStep::OmitKinds => self.lists.kind_rules.needs_kinds = false,
-            NextStep::ChangeLiveForm(form) => self.habits.live_form = *form,
+            NextStep::ChangeLiveForm(form) => self.quirks.live_form = *form,
             NextStep::PackFewerFilters | NextStep::Divide | NextStep::GiveUp => {}
         }
     }
@@ -195,7 +195,7 @@ impl LearnedLimits {
         let may_be_form = refused.is_objection()
             && !refused.is_about_kinds()
             && !self.lists.kind_rules.is_apart(&chunks[0]);
-        if may_be_form && self.habits.live_form == LiveForm::LimitZero {
+        if may_be_form && self.quirks.live_form == LiveForm::LimitZero {
             return Some(NextStep::ChangeLiveForm(LiveForm::LimitOne));
         }
         if let Some(step) =

@@ -237,14 +237,14 @@ impl CatchUp {
             windows.sort_by_key(|window| std::cmp::Reverse(people(window)));
             people_max = windows.first().map_or(0, people);
         }
-        let habits = ctx.peer.known().habits();
+        let quirks = ctx.peer.known().quirks();
         // If the list truncation test was inconclusive, a collector retries it at the next audit.
         let can_wait = is_for_people
             && matches!(self.trigger, Trigger::Resume | Trigger::FilterChange)
             && self.interrupted_checks == 0
-            && habits.lists == self.planned_limits;
-        let is_checked = (habits.checked_lists == Some(self.planned_limits) || can_wait)
-            && habits.checked_people >= people_max;
+            && quirks.lists == self.planned_limits;
+        let is_checked = (quirks.checked_lists == Some(self.planned_limits) || can_wait)
+            && quirks.checked_people >= people_max;
         if is_checked || !self.settings.dir.is_down() {
             windows.clear();
         }
@@ -347,7 +347,7 @@ impl CatchUp {
         let mut windows =
             self.windows(&[Role::EarlyDeletions, Role::OtherDeletions, Role::Private, Role::Main]);
         self.planned = windows.iter().map(|window| window.chunk.key).collect();
-        let contradiction = ctx.peer.known().habits().contradiction.clone();
+        let contradiction = ctx.peer.known().quirks().contradiction.clone();
         let reason = match self.settings.mode {
             Mode::Req => None,
             _ => contradiction.map(Observation::Contradicted),

@@ -291,8 +291,8 @@ impl DestinationRelay {
             }
             // This cannot occur: only the upstream's downloads use the claim table.
             PeerEvent::Download(DownloadEvent::Settled { .. }) => {}
-            PeerEvent::Upload(UploadEvent::Done { id, outcome: fate, .. }, _) => {
-                self.handle_upload_outcome(id, fate)
+            PeerEvent::Upload(UploadEvent::Done { id, outcome: upload, .. }, _) => {
+                self.handle_upload_outcome(id, upload)
             }
             PeerEvent::Lookup(event) => self.read_back.handle_lookup(event),
             PeerEvent::Page(event) => match &mut self.query {
@@ -327,11 +327,11 @@ impl DestinationRelay {
         }));
     }
 
-    fn handle_upload_outcome(&mut self, id: EventId, fate: UploadOutcome) {
-        self.events.extend(rejection_label(&fate).map(DestinationEvent::Refusal));
-        let fate = deleted_as_superseded(fate);
+    fn handle_upload_outcome(&mut self, id: EventId, upload: UploadOutcome) {
+        self.events.extend(rejection_label(&upload).map(DestinationEvent::Refusal));
+        let upload = deleted_as_superseded(upload);
         let blocked = || Outcome::Blocked(Reason::blocked("the relay refuses it"));
-        let outcome = match fate {
+        let outcome = match upload {
             UploadOutcome::Accepted => {
                 self.read_back.add(id);
                 Outcome::Stored
@@ -350,7 +350,7 @@ impl DestinationRelay {
             }
             UploadOutcome::Barred(_) | UploadOutcome::Unread => Outcome::Failed,
         };
-        self.events.extend(Observation::of_upload(id, fate).map(|observation| match outcome {
+        self.events.extend(Observation::of_upload(id, upload).map(|observation| match outcome {
             Outcome::Blocked(_) => DestinationEvent::Rejected(id, observation),
             _ => DestinationEvent::Observed(observation),
         }));

@@ -325,7 +325,7 @@ impl SetCheck {
         // The set is empty, so any served event contradicts it.
         if let Some(refused) = self.sampler.refusal.take() {
             self.verdict = Some(SetVerdict::Inconclusive(refused));
-        } else if peer.known().habits().ignores_limit && self.membership.is_empty() {
+        } else if peer.known().quirks().ignores_limit && self.membership.is_empty() {
             self.probe(self.window.filter().limit(1), peer);
         } else if peer.client.refusals() > self.earlier_refusals && self.membership.is_empty() {
             // Some relays report a failed query as an empty set, so request a fresh set.

@@ -148,11 +148,11 @@ impl UpPolicy {
         }
     }
 
-    fn handle_decision(&mut self, Decision { token, ruling, response, failure, .. }: &Decision) {
+    fn handle_decision(&mut self, Decision { token, verdict, response, failure, .. }: &Decision) {
         let Some(HeldEvent { id, message }) = self.in_flight.remove(token).flatten() else {
             return;
         };
-        match (ruling, failure) {
+        match (verdict, failure) {
             (PluginVerdict::Accept, _) => self.verdicts.push(Verdict::Pass(message)),
             (_, Some(why)) => self.reject(id, plugin_error(why)),
             (PluginVerdict::Reject(reason), None) if response.is_empty() => {

@@ -106,17 +106,17 @@ struct Response {
     msg: Option<String>,
 }
 
-/// Parses a response line, or returns `None` if it isn't one. An unknown action yields no ruling.
+/// Parses a response line, or returns `None` if it isn't one. An unknown action yields no verdict.
 pub(super) fn parse_response(line: &[u8]) -> Option<(EventId, Option<PluginVerdict>)> {
     let response: Response = serde_json::from_slice(line).ok()?;
     let id = EventId::from_hex(&response.id).ok()?;
-    let ruling = match response.action.as_str() {
+    let verdict = match response.action.as_str() {
         "accept" => PluginVerdict::Accept,
         "reject" => PluginVerdict::Reject(reason(response.msg.as_deref().unwrap_or_default())),
         "shadowReject" => PluginVerdict::ShadowReject,
         _ => return Some((id, None)),
     };
-    Some((id, Some(ruling)))
+    Some((id, Some(verdict)))
 }
 
 /// Converts a plugin's message to a reason, using `blocked:` if it has no standard NIP-01 prefix.
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn responses_are_parsed_into_rulings() {
+    fn responses_are_parsed_into_verdicts() {
         let id = "ab".repeat(32);
         let reject = |reason: Reason| Some(PluginVerdict::Reject(reason));
         for (rest, expected) in [
@@ -197,7 +197,7 @@ mod tests {
         ] {
             let line = format!(r#"{{"id":"{id}",{rest}}}"#);
             assert_eq!(
-                parse_response(line.as_bytes()).and_then(|(_, ruling)| ruling),
+                parse_response(line.as_bytes()).and_then(|(_, verdict)| verdict),
                 expected,
                 "{line}"
             );

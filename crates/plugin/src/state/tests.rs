@@ -50,18 +50,20 @@ fn describe_effect(effect: PluginEffect) -> String {
             format!("write {}", String::from_utf8_lossy(&lines).trim_end())
         }
         PluginEffect::Fault(fault) => format!("{fault:?}").to_lowercase(),
-        PluginEffect::Ruled { token, ruling: PluginVerdict::Accept } => format!("{token} accept"),
-        PluginEffect::Ruled { token, ruling: PluginVerdict::ShadowReject } => {
+        PluginEffect::Decided { token, verdict: PluginVerdict::Accept } => {
+            format!("{token} accept")
+        }
+        PluginEffect::Decided { token, verdict: PluginVerdict::ShadowReject } => {
             format!("{token} shadow")
         }
-        PluginEffect::Ruled { token, ruling: PluginVerdict::Reject(reason) } => {
+        PluginEffect::Decided { token, verdict: PluginVerdict::Reject(reason) } => {
             format!("{token} {}", reason.prefix.as_str())
         }
     }
 }
 
 #[test]
-fn each_request_gets_exactly_one_ruling() {
+fn each_request_gets_exactly_one_verdict() {
     for (name, script, expected) in [
         (
             "three questions are open at once",

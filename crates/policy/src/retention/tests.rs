@@ -53,10 +53,10 @@ fn oracle_ages(
     authors: &[PubKey],
 ) -> Vec<RetentionClass> {
     let is_replaceable = |kind: u16| [0, 3].contains(&kind) || (10_000..20_000).contains(&kind);
-    let mut fates: Vec<Option<RetentionClass>> =
+    let mut classes: Vec<Option<RetentionClass>> =
         events.iter().map(|event| (event.kind == 5 || event.kind == 62).then_some(Kept)).collect();
     for (number, rule) in rules.iter().enumerate() {
-        for (event, fate) in events.iter().zip(&mut fates) {
+        for (event, class) in events.iter().zip(&mut classes) {
             let within = |ranges: &[KindRange]| {
                 let mut ranges = ranges.iter().map(|range| (range.0.start(), range.0.end()));
                 ranges.any(|(low, high)| *low <= event.kind && event.kind <= *high)
@@ -68,11 +68,11 @@ fn oracle_ages(
             };
             let has_author = rule.authors.is_empty() || rule.authors.contains(author);
             let is_excepted = within(&rule.except_kinds) || rule.except_authors.contains(author);
-            if fate.is_some() || !has_kind || !has_author || is_excepted {
+            if class.is_some() || !has_kind || !has_author || is_excepted {
                 continue;
             }
             let grace = if event.kind == 1059 { 2 * DAY } else { 0 };
-            *fate = Some(match rule.age_s_max {
+            *class = Some(match rule.age_s_max {
                 None => Kept,
                 Some(age) if event.at + age + grace < NOW => TooOld(number),
                 Some(_) => Free,
@@ -80,7 +80,7 @@ fn oracle_ages(
         }
     }
     let rest = |event: &PlainEvent| if is_replaceable(event.kind) { Kept } else { Free };
-    events.iter().zip(fates).map(|(event, fate)| fate.unwrap_or_else(|| rest(event))).collect()
+    events.iter().zip(classes).map(|(event, class)| class.unwrap_or_else(|| rest(event))).collect()
 }
 
 fn is_new(event: &PlainEvent) -> bool {
@@ -120,7 +120,7 @@ fn age_rules_and_watermark_match_the_oracle() {
                 at: NOW + 600 - rng.random_range(0..24) * DAY / 2,
             })
             .collect();
-        let fates = oracle_ages(&plain, &rules, &authors);
+        let classes = oracle_ages(&plain, &rules, &authors);
         let watermark = NOW - rng.random_range(0..24) * DAY / 2;
         let retention =
             Retention { rules: rules.clone(), bytes_max: Some(1), ..Retention::default() };
@@ -128,15 +128,21 @@ fn age_rules_and_watermark_match_the_oracle() {
             plain.iter().map(|one| event(&mut factory, one.kind, one.author, one.at)).collect();
         for (at, event) in events.iter().enumerate() {
             let (event, now) = (event.view(), Timestamp(NOW));
-            assert_eq!(retention.fate(event, now), fates[at], "{:?} under {rules:?}", plain[at]);
-            assert_eq!(retention.exempts(event), fates[at] == Kept, "{:?}", plain[at]);
-            if let TooOld(rule) = fates[at] {
+            assert_eq!(
+                retention.classify(event, now),
+                classes[at],
+                "{:?} under {rules:?}",
+                plain[at]
+            );
+            assert_eq!(retention.exempts(event), classes[at] == Kept, "{:?}", plain[at]);
+            if let TooOld(rule) = classes[at] {
                 let filter = retention.rules[rule].filter(now).expect("the rule has an age");
                 assert!(filter.matches(event), "{:?} is not found under {rules:?}", plain[at]);
             }
             let is_list = event.kind().class() == KindClass::Replaceable;
-            let is_evicted = fates[at] == Free && !is_new(&plain[at]) && plain[at].at <= watermark;
-            let is_refused = matches!(fates[at], TooOld(_)) || (is_evicted && !is_list);
+            let is_evicted =
+                classes[at] == Free && !is_new(&plain[at]) && plain[at].at <= watermark;
+            let is_refused = matches!(classes[at], TooOld(_)) || (is_evicted && !is_list);
             assert_eq!(
                 retention.refuses(event, now, Some(Timestamp(watermark))),
                 is_refused,

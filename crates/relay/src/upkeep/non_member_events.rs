@@ -133,7 +133,7 @@ pub(super) fn read_non_member_events(
 ) -> anyhow::Result<Vec<NonMemberEvent>> {
     let entries = non_member_file::read(store.dir()).with_context(|| format!("read {FILE}"))?;
     let is_too_old =
-        |event: EventRef<'_>| matches!(retention.fate(event, now), RetentionClass::TooOld(_));
+        |event: EventRef<'_>| matches!(retention.classify(event, now), RetentionClass::TooOld(_));
     Ok(sort_for_eviction(look_up(store, &entries, retention, is_too_old)?.found))
 }
 

@@ -276,7 +276,7 @@ impl PassRunner<'_, '_> {
         let mut scan = Scan::of_everything(store, &[filter]);
         self.remove_batches(Cause::Rule(at), |slice, _| {
             let state = scan.slice(now, BATCH_BUDGET, &mut |seq, event| {
-                if retention.fate(event, now) == RetentionClass::TooOld(at) {
+                if retention.classify(event, now) == RetentionClass::TooOld(at) {
                     slice.push(seq, event);
                 }
                 true
@@ -297,7 +297,7 @@ impl PassRunner<'_, '_> {
         let mut bytes = 0;
         loop {
             let reached = store.read_log(after, through, BATCH_BUDGET, &mut |_, event| {
-                if matches!(retention.fate(event, now), RetentionClass::TooOld(_)) {
+                if matches!(retention.classify(event, now), RetentionClass::TooOld(_)) {
                     bytes += event_bytes(event);
                 }
                 true

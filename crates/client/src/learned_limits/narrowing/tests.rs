@@ -25,10 +25,10 @@ fn isolate(kinds: &[u16]) -> NextStep {
 }
 
 /// Builds a `LearnedLimits` by applying each step with the rejection message that caused it.
-fn knowledge(steps: &[(NextStep, &str)]) -> LearnedLimits {
-    let mut knowledge = LearnedLimits::default();
-    steps.iter().for_each(|(step, text)| knowledge.apply(step, &refused(text)));
-    knowledge
+fn learned(steps: &[(NextStep, &str)]) -> LearnedLimits {
+    let mut learned = LearnedLimits::default();
+    steps.iter().for_each(|(step, text)| learned.apply(step, &refused(text)));
+    learned
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn rejected_query_is_narrowed_according_to_relay_message() {
     ] {
         let request = RejectedRequest::query(slice::from_ref(&chunk), &chunk);
         let steps = [false, true].map(|trials| {
-            knowledge(&earlier).next_step(request.allows_trials(trials), &refused(text))
+            learned(&earlier).next_step(request.allows_trials(trials), &refused(text))
         });
         let expected = [plain.clone(), by_trial.unwrap_or(plain)];
         assert_eq!(steps, expected, "{chunk} {text:?} after {earlier:?}");
@@ -92,7 +92,7 @@ fn rejected_subscription_is_narrowed_according_to_relay_message() {
         (vec![], vec![kinds(&[1])], spare, RATE_LIMITED, GiveUp),
     ] {
         let request = setup(RejectedRequest::subscription(&chunks, &chunks));
-        let step = knowledge(&earlier).next_step(request, &refused(text));
+        let step = learned(&earlier).next_step(request, &refused(text));
         assert_eq!(step, expected, "{chunks:?} {text:?} after {earlier:?}");
     }
 }
@@ -110,11 +110,11 @@ fn narrowing_terminates_for_any_rejection() {
         RATE_LIMITED,
     ] {
         for filter in &filters {
-            let mut knowledge = LearnedLimits::default();
+            let mut learned = LearnedLimits::default();
             let ends = |_: &usize| {
-                let chunk = knowledge.lists().split(filter).remove(0);
+                let chunk = learned.lists().split(filter).remove(0);
                 let request = RejectedRequest::query(&filters, &chunk).allows_trials(true);
-                knowledge.take_next_step(request, &refused(text)) == GiveUp
+                learned.take_next_step(request, &refused(text)) == GiveUp
             };
             assert!((0..20).find(ends).is_some(), "{text:?} {filter}");
         }

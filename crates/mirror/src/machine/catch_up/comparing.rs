@@ -164,7 +164,7 @@ impl Comparing {
         ctx.transfers.counts.reconciliations += 1;
         ctx.transfers.begin_comparison();
         let SampleSizes { usual, unlimited } = self.sample_sizes;
-        let sample_events = match ctx.peer.known().habits().ignores_limit {
+        let sample_events = match ctx.peer.known().quirks().ignores_limit {
             _ if task.window.is_kept() => SAMPLE_EVENTS_BRIEF,
             true => unlimited,
             false => usual,

@@ -187,7 +187,7 @@ impl Paginating {
             return;
         }
         let mut part = window.span;
-        if ctx.peer.known().habits().ignores_limit {
+        if ctx.peer.known().quirks().ignores_limit {
             part = ctx.coverage.limit_span_to_budget(key, part, budget);
         }
         self.rescans.insert(key, (window.span, part, budget));

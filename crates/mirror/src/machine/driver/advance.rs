@@ -247,7 +247,7 @@ impl Machine {
         }
         progress.phase = phase;
         progress.trouble = trouble.or(progress.trouble.take());
-        if phase == Phase::Live && self.peer.known().habits().live_form == LiveForm::SinceNow {
+        if phase == Phase::Live && self.peer.known().quirks().live_form == LiveForm::SinceNow {
             let text = "the relay ignores limits, so backdated events wait for an audit";
             progress.trouble.get_or_insert_with(|| text.to_owned());
         }

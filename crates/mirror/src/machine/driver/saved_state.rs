@@ -25,7 +25,7 @@ impl Machine {
         if let Some(delivery) = self.transfers.delivery.clone() {
             return self.resume_restore(record, &delivery);
         }
-        self.peer.known_mut().restore(record.habits);
+        self.peer.known_mut().restore(record.quirks);
         self.coverage.chunks = record.pieces;
         self.coverage.digests = record.outlines;
         self.catch_up.removals.times = record.removal_passes;
@@ -48,7 +48,7 @@ impl Machine {
         let mut evidence = self.evidence.clone();
         evidence.subtract(Cause::RefusedThere, self.transfers.ledger.count(Mark::Early));
         Record {
-            habits: self.peer.known().habits().clone(),
+            quirks: self.peer.known().quirks().clone(),
             pieces: self.coverage.chunks.clone(),
             outlines: self.coverage.digests.clone(),
             removal_passes: self.catch_up.removals.times.clone(),

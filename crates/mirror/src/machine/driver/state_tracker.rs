@@ -39,7 +39,7 @@ impl StateTracker {
         if is_clock_set_back || wall.0 - since >= WEEK_S {
             self.state.ids_since = Some(wall.0);
             self.state.connection_hints = None;
-            ctx.peer.known_mut().habits_mut().checked_lists = None;
+            ctx.peer.known_mut().quirks_mut().checked_lists = None;
             if is_clock_set_back {
                 // Events were judged by their age, which the clock had overstated.
                 ctx.retry_all();

@@ -65,13 +65,13 @@ struct Table {
 }
 
 impl Table {
-    fn status(&self, id: &EventId, asker: u64, now: Duration) -> ClaimStatus {
+    fn status(&self, id: &EventId, requester: u64, now: Duration) -> ClaimStatus {
         match self.settled.get(id) {
             Some(STORED) => return ClaimStatus::Stored,
             Some(OUTDATED) => return ClaimStatus::Outdated,
             _ => {}
         }
-        let Some(claim) = self.claims.get(id).filter(|claim| claim.owner != asker) else {
+        let Some(claim) = self.claims.get(id).filter(|claim| claim.owner != requester) else {
             return ClaimStatus::Free;
         };
         let delivered_at = self.delivered_at.get(&claim.owner).copied().unwrap_or_default();

@@ -90,7 +90,7 @@ impl Batch {
 
 #[derive(Debug)]
 pub(in crate::machine) struct Download {
-    asker: Requester,
+    requester: Requester,
     limits: Limits,
     /// The filter to combine with the ids, for a relay that rejects ids-only filters.
     chunk: Option<Filter>,
@@ -118,9 +118,9 @@ pub(in crate::machine) struct Download {
 }
 
 impl Download {
-    pub(super) fn new(asker: Requester, limits: &Limits) -> Self {
+    pub(super) fn new(requester: Requester, limits: &Limits) -> Self {
         Self {
-            asker,
+            requester,
             limits: limits.clone(),
             chunk: None,
             unrequested: VecDeque::new(),
@@ -226,7 +226,7 @@ impl Download {
         }
         let claimant = self.claimant.take();
         let cleared =
-            Self { control: self.control, claimant, ..Self::new(self.asker, &self.limits) };
+            Self { control: self.control, claimant, ..Self::new(self.requester, &self.limits) };
         let old = std::mem::replace(self, cleared);
         self.events = old.events;
         self.chunk = old.chunk;
@@ -335,14 +335,14 @@ impl Download {
     ) {
         ids.sort_unstable_by_key(|(missed, _)| missed.id);
         // Lookups need no control event: a false miss only causes a redundant upload.
-        let needs_control = is_retry && self.asker == Requester::Download;
+        let needs_control = is_retry && self.requester == Requester::Download;
         let is_asked = |id: &EventId| ids.iter().any(|(missed, _)| missed.id == *id);
         let control = self.control.filter(|control| needs_control && !is_asked(control));
         let chunk = self.chunk.clone().unwrap_or_default();
         let filter = chunk.ids(ids.iter().map(|(missed, _)| missed.id).chain(control));
         // Set `limit` explicitly, because some relays apply a low default.
         let limit = List::Ids.len(&filter) as u64;
-        let request = client.ask(self.asker, &[filter.limit(limit)]);
+        let request = client.ask(self.requester, &[filter.limit(limit)]);
         let control = control.map(|id| (id, false));
         self.batches.push(Batch { request, is_retry, ids, delivered: 0, control });
     }
@@ -451,7 +451,7 @@ impl Download {
             return;
         }
         self.control_misses = 0;
-        let misses_max = match self.asker {
+        let misses_max = match self.requester {
             Requester::Lookup => 1,
             _ if self.is_unreliable => MISSES_MAX_UNRELIABLE,
             _ if batch.control.is_none() => {

@@ -231,7 +231,7 @@ impl Tail {
             self.update_subscriptions(client);
         }
         let slots = live_subscriptions_max(client);
-        let form = client.known().habits().live_form;
+        let form = client.known().quirks().live_form;
         let eose_max =
             if form == LiveForm::LimitZero { LIMIT_ZERO_EOSE_TIMEOUT } else { self.eose_max };
         let now = client.now();
@@ -261,7 +261,7 @@ impl Tail {
                 State::Opening { id, due_at, stored: 0 } if now >= due_at => {
                     client.take_for_live(id);
                     if form == LiveForm::LimitZero {
-                        client.known_mut().habits_mut().live_form = LiveForm::LimitOne;
+                        client.known_mut().quirks_mut().live_form = LiveForm::LimitOne;
                     }
                     subscription.is_overdue = true;
                     let retry_at = now + subscription.backoff.next(self.jitter);
@@ -374,7 +374,7 @@ impl Tail {
         let now = client.now();
         match ending {
             Ending::Answered { .. } => {
-                let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
+                let is_zero = client.known().quirks().live_form == LiveForm::LimitZero;
                 if let State::Opening { stored, .. } = subscription.state
                     && far_exceeds_limit(stored, subscription.filters.len())
                     && (is_zero || stored >= STORED_EVENTS_TOLERATED)
@@ -396,7 +396,7 @@ impl Tail {
     fn on_refused(&mut self, at: usize, refused: Refused, client: &mut Client) {
         client.trouble(format!("the live subscription is refused: {}", refused.text));
         let now = client.now();
-        let is_zero = client.known().habits().live_form == LiveForm::LimitZero;
+        let is_zero = client.known().quirks().live_form == LiveForm::LimitZero;
         let subscription = &mut self.subscriptions[at];
         if let State::Live { since, .. } = subscription.state {
             if now >= since + BACKOFF_MAX {
@@ -464,7 +464,7 @@ fn live_subscriptions_max(client: &Client) -> usize {
 
 /// Falls back from `limit: 0` to `limit: 1`, then to `since`. Returns false if no fallback is left.
 fn try_next_live_filter_form(client: &mut Client) -> bool {
-    let form = &mut client.known_mut().habits_mut().live_form;
+    let form = &mut client.known_mut().quirks_mut().live_form;
     let before = *form;
     *form = if before == LiveForm::LimitZero { LiveForm::LimitOne } else { LiveForm::SinceNow };
     *form != before

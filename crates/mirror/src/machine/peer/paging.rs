@@ -306,7 +306,7 @@ impl Paging {
 
     fn handle_page(&mut self, at: usize, page: &Page, wall: Timestamp, client: &mut Client) {
         if far_exceeds_limit(page.len(), page.limit * page.filters().len()) {
-            client.known_mut().habits_mut().ignores_limit = true;
+            client.known_mut().quirks_mut().ignores_limit = true;
         }
         // Every page counts as progress, because a reader's page count is bounded.
         client.note_gain();
@@ -352,7 +352,7 @@ impl Reader {
                     &self.window.chunk.filter,
                     span,
                     limit,
-                    client.known().habits().bounds,
+                    client.known().quirks().bounds,
                 ))
             }
         }

@@ -76,7 +76,7 @@ impl Probe {
         self.bytes += event.record_bytes();
         self.events.push(event);
         if self.events.len() > self.limit() + EXCESS_EVENTS_MAX || self.bytes > BYTES_MAX {
-            client.known_mut().habits_mut().floods |= self.events.len() > self.limit();
+            client.known_mut().quirks_mut().floods |= self.events.len() > self.limit();
             self.finish(client);
         }
         true
@@ -95,7 +95,7 @@ impl Probe {
 
     fn finish(&mut self, client: &mut Client) {
         if far_exceeds_limit(self.events.len(), self.limit()) {
-            client.known_mut().habits_mut().ignores_limit = true;
+            client.known_mut().quirks_mut().ignores_limit = true;
         }
         let events = std::mem::take(&mut self.events);
         self.cancel(client);

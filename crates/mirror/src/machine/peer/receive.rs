@@ -97,10 +97,10 @@ impl Peer {
         }
     }
 
-    pub(super) fn handle_reply(&mut self, Reply { asker, id, ending }: Reply) {
+    pub(super) fn handle_reply(&mut self, Reply { requester, id, ending }: Reply) {
         let wall = self.wall();
         let client = &mut self.client;
-        match asker {
+        match requester {
             Requester::LoginPrompt => {
                 if let Some((text, is_served)) = self.auth_trigger.handle_end(&ending, client) {
                     self.events.push_back(PeerEvent::LoginRefused { text, is_served });

@@ -45,9 +45,9 @@ impl Sampler {
     pub(super) fn new(window: &Window, events: u64, peer: &Peer) -> Self {
         let filter = window.filter().limit(events);
         let mut waiting = Vec::new();
-        let habits = peer.known().habits();
+        let quirks = peer.known().quirks();
         // Skip small samples if the relay ignores `limit`, since every response would be large.
-        if !habits.floods && (!habits.ignores_limit || events > SAMPLE_EVENTS_MIN) {
+        if !quirks.floods && (!quirks.ignores_limit || events > SAMPLE_EVENTS_MIN) {
             let private =
                 private_part(&filter).filter(|part| peer.is_logged_in() && *part != filter);
             waiting.extend(private.map(|private| (private, Sample::Private)));

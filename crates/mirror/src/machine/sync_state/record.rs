@@ -24,7 +24,8 @@ use crate::machine::plan::window::ChunkKey;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
-    pub(in crate::machine) habits: RelayQuirks,
+    #[serde(rename = "habits")]
+    pub(in crate::machine) quirks: RelayQuirks,
     pub(in crate::machine) pieces: BTreeMap<ChunkKey, ChunkCoverage>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::machine) outlines: BTreeMap<ChunkKey, Digest>,

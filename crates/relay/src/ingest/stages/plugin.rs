@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! batches -> a lane for each sender --requests--> plugin
-//!                 |        ^------rulings-----------+
+//!                 |        ^------verdicts----------+
 //!                 +--decided events, as new batches--> admitter
 //! ```
 //!
@@ -160,13 +160,13 @@ impl PluginThread {
         if let Some(cause) = self.context.recall.due(self.plugin.is_failing()) {
             self.recall(cause);
         }
-        self.apply_rulings();
+        self.apply_verdicts();
         self.send_requests();
         self.forward_decided();
         self.report_backlog();
     }
 
-    /// Withdraws undecided events from the plugin. Late rulings on them are ignored.
+    /// Withdraws undecided events from the plugin. Late verdicts on them are ignored.
     fn recall(&mut self, cause: RecallCause) {
         let mark = |queued: &mut QueuedEvent| queued.recalled = Some(cause);
         let open = self.pending.extract_if(|_, open| cause.applies_to(open.ticket.sender()));
@@ -209,8 +209,8 @@ impl PluginThread {
         self.context.metrics.problems.set(Condition::PluginBacklog, cause);
     }
 
-    fn apply_rulings(&mut self) {
-        for Decision { token, ruling, .. } in self.plugin.take_decisions() {
+    fn apply_verdicts(&mut self) {
+        for Decision { token, verdict, .. } in self.plugin.take_decisions() {
             let Some(PendingRequest { ticket, since }) = self.pending.remove(&token) else {
                 continue;
             };
@@ -219,7 +219,7 @@ impl PluginThread {
             let response_time = (!self.plugin.is_failing()).then_some(time);
             self.lanes.decide(ticket, response_time, |QueuedEvent { origin, checked, .. }| {
                 let refusals = &self.context.refusals;
-                if let Some(refusal) = refusals.count(origin.mirror_name(), origin.id, ruling) {
+                if let Some(refusal) = refusals.count(origin.mirror_name(), origin.id, verdict) {
                     *checked = VerifyOutcome::Rejected(refusal);
                 }
             });

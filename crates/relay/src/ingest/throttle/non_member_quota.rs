@@ -62,7 +62,7 @@ impl Charge {
     pub(crate) fn new(event: EventRef<'_>, entry: Entry, retention: &Retention) -> Self {
         let permanence = if retention.keeps_for_good(event) {
             Permanence::Permanent
-        } else if retention.fate(event, Timestamp(0)) == RetentionClass::Kept {
+        } else if retention.classify(event, Timestamp(0)) == RetentionClass::Kept {
             Permanence::List
         } else {
             Permanence::Removable

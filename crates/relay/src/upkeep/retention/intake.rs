@@ -33,7 +33,7 @@ pub struct Intake {
 impl Intake {
     /// Describes one event.
     pub fn of(event: EventRef<'_>, retention: &Retention, now: Timestamp) -> Self {
-        match retention.fate(event, now) {
+        match retention.classify(event, now) {
             RetentionClass::TooOld(_) => Self {
                 too_old_events: 1,
                 too_old_age_s: now.0.saturating_sub(event.created_at().0),

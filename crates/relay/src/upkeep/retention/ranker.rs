@@ -67,7 +67,7 @@ impl<'a> Ranker<'a> {
 
     /// Whether the event is evictable. Expired and over-age events aren't: other steps remove them.
     pub(super) fn may_evict(&self, event: EventRef<'_>) -> bool {
-        self.retention.fate(event, self.now) == RetentionClass::Free
+        self.retention.classify(event, self.now) == RetentionClass::Free
             && !event.is_expired(self.present)
     }
 

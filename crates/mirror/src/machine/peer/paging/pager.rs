@@ -167,14 +167,14 @@ impl Pager {
 
     /// The next request; `None` at the end.
     pub(super) fn next(&self, sizes: PageSizes, known: &LearnedLimits) -> Option<Page> {
-        let habits = known.habits();
+        let quirks = known.quirks();
         let page = |filter: &Filter, since, until, limit| {
-            Page::new(filter, Span { since, until }, limit, habits.bounds)
+            Page::new(filter, Span { since, until }, limit, quirks.bounds)
         };
         let filter = &self.window.chunk.filter;
         let since = self.since();
         // Without `since`, a relay that ignores `limit` would send its whole history.
-        let open = if habits.ignores_limit { since } else { 0 };
+        let open = if quirks.ignores_limit { since } else { 0 };
         Some(match &self.step {
             Step::Page => {
                 page(filter, since, self.until, self.limit.unwrap_or(sizes.usual).min(sizes.max))
@@ -188,8 +188,8 @@ impl Pager {
             Step::Below { .. } => {
                 // Until an event arrives, the relay's bounds may be exclusive, and all events may lie exactly on them.
                 let may_be_exclusive =
-                    habits.bounds == Bounds::Unknown && self.has_seen_no_events();
-                let bounds = if may_be_exclusive { Bounds::Exclusive } else { habits.bounds };
+                    quirks.bounds == Bounds::Unknown && self.has_seen_no_events();
+                let bounds = if may_be_exclusive { Bounds::Exclusive } else { quirks.bounds };
                 let limit = if since == 0 { sizes.usual } else { 2 };
                 // nostr-relay returns nothing for an empty filter, so send a `since` of at least 1.
                 let is_bare = filter.value_count() == 0 && self.until == Span::ALL.until;
@@ -257,7 +257,7 @@ impl Pager {
         let inside = Span { since: self.since(), until: page.span.until };
         self.items.extend(page.within(inside).filter(|item| !self.overlap.contains(item)));
         let extent = page.extent(inside);
-        let bounds = &mut known.habits_mut().bounds;
+        let bounds = &mut known.quirks_mut().bounds;
         self.stalls += 1;
         self.failures = 0;
         self.trusts_bounds |= !page.is_widened;
@@ -347,7 +347,7 @@ impl Pager {
         if self.overlap.is_empty() || self.consistency.is_inconsistent() {
             return true;
         }
-        let bounds = &mut known.habits_mut().bounds;
+        let bounds = &mut known.quirks_mut().bounds;
         if *bounds == Bounds::Unknown {
             if page.has_event_at(self.until) {
                 *bounds = Bounds::Inclusive;
@@ -410,7 +410,7 @@ impl Pager {
         times.sort_unstable();
         let (Some(&oldest), Some(&newest)) = (times.first(), times.last()) else { return };
         if oldest < self.cursor {
-            known.habits_mut().hides_events |= self.stats.was_short;
+            known.quirks_mut().hides_events |= self.stats.was_short;
             self.report_newer_than(self.cursor, out);
             self.cursor = oldest;
         }

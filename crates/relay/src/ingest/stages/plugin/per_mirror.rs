@@ -36,10 +36,10 @@ impl MirrorPlugin {
     pub(crate) fn of(mirror: &Settings, refusals: Arc<PolicyRefusals>) -> Option<Self> {
         let rules = Rules { plugin_answer_ms_max: mirror.timeout_s * 1000 / 2, ..Rules::default() };
         let plugin = Runner::new(Self::command(mirror)?, rules, |_| {});
-        let asker = PluginWorker { plugin, mirror: mirror.name.clone(), refusals };
+        let worker = PluginWorker { plugin, mirror: mirror.name.clone(), refusals };
         let (requests, inbox) = unbounded();
         let thread =
-            thread::Builder::new().name("plugin".to_owned()).spawn(move || asker.run(&inbox));
+            thread::Builder::new().name("plugin".to_owned()).spawn(move || worker.run(&inbox));
         if let Err(error) = &thread {
             tracing::error!(%error, mirror = mirror.name, "the write policy plugin cannot be started");
         }
@@ -107,11 +107,11 @@ impl PluginWorker {
         let mut open = events.len();
         while open > 0 && !reply.is_closed() {
             self.plugin.wait(&never::<()>());
-            for Decision { token, ruling, .. } in self.plugin.take_decisions() {
+            for Decision { token, verdict, .. } in self.plugin.take_decisions() {
                 let Some(at) = token.checked_sub(first_token).map(|at| at as usize) else {
                     continue;
                 };
-                refusals[at] = self.refusals.count(Some(&self.mirror), events[at].id(), ruling);
+                refusals[at] = self.refusals.count(Some(&self.mirror), events[at].id(), verdict);
                 open -= 1;
             }
         }

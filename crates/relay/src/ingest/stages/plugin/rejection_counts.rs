@@ -30,14 +30,14 @@ pub struct PolicyRefusal {
 pub(crate) struct PolicyRefusals(Mutex<Vec<PolicyRefusal>>);
 
 impl PolicyRefusals {
-    /// Records a rejection and returns its outcome. Returns `None` if the ruling accepts the event.
+    /// Records a rejection and returns its outcome. Returns `None` if the verdict accepts the event.
     pub(super) fn count(
         &self,
         mirror: Option<&str>,
         id: EventId,
-        ruling: PluginVerdict,
+        verdict: PluginVerdict,
     ) -> Option<Outcome> {
-        let (mut reason, outcome) = match ruling {
+        let (mut reason, outcome) = match verdict {
             PluginVerdict::Accept => return None,
             PluginVerdict::Reject(reason) => (reason.to_string(), Outcome::Blocked(reason)),
             PluginVerdict::ShadowReject => ("shadowReject".to_owned(), Outcome::ShadowBlocked),

@@ -55,7 +55,7 @@ impl Pager {
     }
 
     fn search_effort(&self, known: &LearnedLimits, wall: Timestamp) -> SearchEffort {
-        if known.habits().hides_events {
+        if known.quirks().hides_events {
             SearchEffort::Full
         } else if self.options.is_thorough {
             SearchEffort::of(&self.window, &self.seen, wall)
@@ -86,7 +86,7 @@ impl Pager {
             }
             SearchOutcome::Exhausted => self.finish(out),
             SearchOutcome::Found { newest, unsearched } => {
-                known.habits_mut().hides_events = true;
+                known.quirks_mut().hides_events = true;
                 out.extend(unsearched.map(|span| PagerReport::Unread(span, PagingFlaw::Hidden)));
                 if newest < self.since() {
                     return self.finish(out);

@@ -59,7 +59,7 @@ impl Pager {
         // Hidden events may have filled the rest of the page.
         let is_large = may_be_cut || 2 * edge >= largest;
         match (edge, &self.step) {
-            (0, _) if is_short_gap && !known.habits().hides_events => Next::Finish,
+            (0, _) if is_short_gap && !known.quirks().hides_events => Next::Finish,
             (0, _) if self.skips_below_step(known) => Next::Exhausted,
             (0, _) => Next::Continue(Step::Below { edge }),
             // khatru treats a limit above its maximum as a quarter of that maximum.
@@ -72,7 +72,7 @@ impl Pager {
                 Next::Repeat(Some(page.limit * LIMIT_GROWTH))
             }
             _ if page.is_full() => Next::SkipDenseSecond,
-            (_, Step::Page) if is_large && self.since() > 0 && !known.habits().ignores_limit => {
+            (_, Step::Page) if is_large && self.since() > 0 && !known.quirks().ignores_limit => {
                 Next::Continue(Step::ProbeBoundary { repeats: page.slots_used() - page.len() })
             }
             _ => Next::LookBelow { edge: if is_large { edge } else { 0 } },
