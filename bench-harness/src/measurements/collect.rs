@@ -1,11 +1,56 @@
 //! `zeolite-bench collect` and `simulate-collect`: `zeolite-mirror` collects one person's follows
-//! from many relays on loopback. See `docs/benchmarks/method.md` for the setup and the metrics.
+//! from many relays on loopback.
 //!
 //! ```text
 //! world --> relays (real) --+--> versus_strfry
 //!       |                   +--> upstream_traffic <--------- collector --> rows --> table
 //!       +-> simulated relays -------^                          ^-- crash_recovery
 //! ```
+//!
+//! `zeolite-mirror --people --follows` runs with its default settings, starting from one person's
+//! key and an indexer relay. `just bench-collect` writes `collect.md`, which also lists the bytes
+//! transferred per upstream. It exits with 1 if events are missing or unwanted, a verdict is wrong,
+//! a collection is incomplete, or the collector exceeds its socket budget.
+//!
+//! **The test network** uses `network-v2`, with new relay lists that only point to ports on
+//! 127.0.0.1. The person follows every second author, most active first, up to 1,000. A relay list
+//! has up to four relays, drawn from a Zipf distribution, and 4 % of the authors have no list. The
+//! indexer holds all relay lists, plus the events and mentions of the authors who have none.
+//!
+//! Each event is stored on one of its author's write relays, and on each of the others with a
+//! probability of 70 %. Mentions are spread over read relays in the same way, and gift wraps over
+//! the relays listed in kind 10050.
+//!
+//! Of the 20 relays, four are dead, five lack NIP-77, two immediately reject unauthenticated
+//! requests for private kinds, one is behind the slow link, and one rate-limits queries. Five run
+//! strfry and two run nostr-rs-relay, if those are installed. nostr-rs-relay is slow to populate,
+//! so those two hold only their newest 1,000 events.
+//!
+//! - **reachable events**: Each relay is asked, without authentication, for the events that it was
+//!   given. A returned event is reachable if a relay list points to that relay for it, and no other
+//!   reachable event deletes or replaces it. A stored event is unwanted if it has been deleted or
+//!   replaced, or if a collected person neither wrote it nor is mentioned in it.
+//! - **downloads of each event**: A forwarder in front of each relay reads the `EVENT` messages,
+//!   with compression turned off. The row is the total JSON size of all events received from those
+//!   upstreams, including the collector's own checks, divided by the size with each id counted
+//!   once.
+//! - **fast relays**: The collector and strfry each fill an empty store from the fast NIP-77
+//!   relays. strfry is handed a plan, whereas the collector has to find the relays itself. The disk
+//!   is synced before each run. The collector runs once before strfry and twice after it, and the
+//!   median of the three is reported.
+//! - **second run, one more follow**: Further runs with `--once` on the same store. Bytes are TCP
+//!   payload in both directions.
+//! - **live**: While the collector follows live events, 200 notes are published to all of their
+//!   authors' write relays.
+//! - **mixed relays**: A network of 300 follows on 100 simulated relays. 30 % are dead or accept
+//!   connections but never respond, 10 % require payment, 5 % send a NIP-42 challenge and nothing
+//!   else, and 15 % reject some filters, as strfry and khatru can be configured to do. One more
+//!   relay holds only the person's old notes, and appears only in an older relay list. A test
+//!   oracle determines which follows cannot be read from any relay. Five further runs name a single
+//!   follow and a relay that is healthy, strict, paid or dead.
+//! - **kills**: A network of 5,000 events and eight relays. Each run receives SIGKILL at a random
+//!   moment within the duration of an undisturbed run. If a run finishes first, its store is
+//!   compared with the expected one and a new store is started.
 
 mod collector;
 mod crash_recovery;

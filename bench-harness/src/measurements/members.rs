@@ -1,5 +1,29 @@
 //! `zeolite-bench members`: compares the cost of authenticating and of joining on a small and a
-//! large private relay. `docs/benchmarks/method.md` describes the metrics.
+//! large private relay.
+//!
+//! Two relays run side by side with `auth.members_only` and `invites.enabled`, one with 100 members
+//! and the other with 100,000. Every member has joined over a socket with a signed request. The
+//! measurement begins once the relay has signed a notice (kind 8000) for each of them.
+//!
+//! In each of 20 rounds, a relay serves 200 logins and 50 joins, one at a time. The 50 new members
+//! then leave, which is not measured, so the small relay never has more than 150 members.
+//! Percentiles are taken over all rounds. CPU time is the total of all the relay's threads, divided
+//! by the number of logins or joins.
+//!
+//! - **login**: A random member connects, signs the NIP-42 challenge and requests the newest note.
+//!   The time runs from connecting to `EOSE`, and includes the client's signing.
+//! - **join**: The time from a signed join request to its `OK`, on an open connection. It includes
+//!   the fsync.
+//! - **join and signing**: The CPU time from the first join until a member has read all 50 notices.
+//!   It includes any member list that the relay has signed by then, a cost that the 50 joins share.
+//!   The large relay's list is already full, so a join does not change it.
+//! - **signed list**: The size of the `EVENT` message of kind 13534, compared with
+//!   `max_message_length` in the relay information document (NIP-11).
+//!
+//! `just bench-members` writes `members.md`. It exits with 1 if a join or leave is rejected, a
+//! member does not receive the note, a former member does receive it, or a notice is missing. It
+//! also fails if a member list is too large, has an invalid signature or includes a non-member, or
+//! if the small relay's list omits a member.
 
 use std::collections::HashSet;
 use std::path::PathBuf;

@@ -1,7 +1,25 @@
-//! The LMDB tables, listed once. `docs/internals/store-format.md` says how to add one.
+//! The LMDB tables, listed once.
 //!
 //! Opening for writing creates any missing tables, but a read-only store in an older format must
 //! cope without them. Backups, `stats` and `check` automatically cover every table in the list.
+//!
+//! To add a table:
+//!
+//! 1. Add an entry to the list below, giving the table's name and its valid key and value lengths.
+//!    The table is then created when the store is opened for writing, copied by `backup` and
+//!    `compact`, and listed by `stats`, and `check` reports any entries with invalid lengths.
+//! 2. Add a row to "Tables" in `docs/internals/store-format.md`. A test checks that the two lists
+//!    match.
+//! 3. Increment `FORMAT_VERSION` in `tables/meta.rs`. Code that reads an older format must cope
+//!    without the table (`Table::exists`). If existing stores need the table populated, do so when
+//!    a writer opens the store: in `tables/upgrade.rs` for a few entries, or in `write/reindex.rs`
+//!    for a resumable pass over the log.
+//! 4. Write and remove the table's entries in `write_batch` in `write/committer.rs`, in the same
+//!    transaction as the event.
+//! 5. If the entries refer to other tables, verify those references in `maintenance/check.rs`.
+//! 6. Run `just freeze-store` to add a store in the new format to `crates/store/tests/released`.
+//!    The tests in `crates/cli/tests/command_line/released_stores.rs` read and convert one store of
+//!    each format.
 
 pub(crate) mod data_file;
 pub(crate) mod env;

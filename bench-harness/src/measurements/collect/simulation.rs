@@ -1,4 +1,11 @@
 //! Measures the collector's memory and socket usage with thousands of simulated upstreams.
+//!
+//! The simulator (`just simulate-collect`) runs all of its upstreams in one thread, each on its own
+//! port, for a network in which every author is followed. Of the dead upstreams, 70 % refuse
+//! connections, 20 % return an HTTP error, and 10 % accept connections but never respond. The
+//! working upstreams return up to 500 events per filter. A third of them support NIP-77, 5 % wait
+//! 200 ms before each response, and 5 % allow five requests per second. The collector's private
+//! memory and TCP sockets are sampled ten times a second.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

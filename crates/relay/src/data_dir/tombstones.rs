@@ -12,6 +12,10 @@
 //!
 //! The log is append-only, deduplicated and order-independent. It is not fsynced, because the store
 //! also has the tombstones and peers restore lost lines. Unknown lines are skipped but preserved.
+//!
+//! A tombstone enters the log only through a mirror if it predates the cluster, comes from an
+//! `import` into a stopped node, has lost its deletion request, or has a `d` tag longer than 1,024
+//! bytes.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};

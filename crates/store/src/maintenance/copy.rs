@@ -1,4 +1,6 @@
 //! Online backups: `backup` copies every page, and `compact` omits the free ones.
+//!
+//! Both fsync the copy before they return.
 
 use std::fs::{self, File};
 use std::io;

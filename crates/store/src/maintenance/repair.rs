@@ -6,7 +6,8 @@
 //! | 2 | events in the intact part of the log | stored unconditionally, under their old seqs |
 //! | 3 | events that a search of all pages finds | admitted like new ones, since they may be outdated |
 //!
-//! The indexes and the `sums` table are rebuilt.
+//! Step 3 skips a record if `removed` or the free list shows that its event had been removed. The
+//! indexes and the `sums` table are rebuilt.
 
 mod aux_tables;
 pub(crate) mod merge;

@@ -1,4 +1,6 @@
 //! Counts stored events that match a filter (NIP-45).
+//!
+//! A count that spans several slices misses events that are replaced before it reaches them.
 
 mod index_only;
 

@@ -1,4 +1,10 @@
 //! The encoding of the log's values: an event record followed by its CRC-32.
+//!
+//! An event's checksum is verified whenever the event leaves the store, whether for a client, a
+//! mirror or an export. A corrupted event is skipped and counted, and is logged once a minute.
+//! Events that are read only to be matched, counted or removed are not verified. When building a
+//! NIP-77 set, the store instead compares the timestamp and four bytes of the id with the index
+//! entry.
 
 use heed::{PutFlags, RoTxn, RwTxn};
 use zeolite_proto::{EventRef, Seq};

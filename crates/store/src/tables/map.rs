@@ -2,6 +2,10 @@
 //!
 //! LMDB trusts the page number in a page's header. On copy-on-write it frees that number, even if
 //! it belongs to a page with other events. A single wrong number therefore stops all writes.
+//!
+//! Index scans, lookups and log scans compare that number with the page's position, and so does
+//! opening the store for the page that lists the tables. Writers and scans of the time index go
+//! through LMDB, and don't detect a wrong number.
 
 use std::sync::OnceLock;
 

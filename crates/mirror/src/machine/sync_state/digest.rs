@@ -14,6 +14,13 @@
 //!
 //! The new digest is computed before the old one is replayed and before anything is compared. An
 //! event that arrives later is therefore detected as a change in the next run.
+//!
+//! A catch-up saves no new digest if an upload failed with an error or required authentication, or
+//! if an event had a wrong signature or a timestamp in the near future. The next one then compares
+//! the same parts again.
+//!
+//! After uploads, the changed parts are compared once more, to see which of them the upstream
+//! lists.
 
 use std::mem::{replace, take};
 

@@ -2,6 +2,9 @@
 //!
 //! An index key identifies the author or tag value by a 50-bit keyed hash, and the kind by its
 //! class or mark. An event is only read if its key is inconclusive, or has no HyperLogLog data.
+//!
+//! With a hundred million distinct values in the store, the probability that a collision inflates a
+//! count is 10^-7 per value in the filter.
 
 use std::sync::Arc;
 
