@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 50] = [
+const REGRESSION_SEEDS: [u64; 51] = [
     40,
     39_555_266,
     200_550_122,
@@ -53,6 +53,7 @@ const REGRESSION_SEEDS: [u64; 50] = [
     7_543_449_090,
     8_489_266_152,
     8_584_982_977,
+    9_939_424_579,
     11_052_358_025,
 ];
 

@@ -178,8 +178,9 @@ impl Budget {
         if new_days > 0 && self.today >= usual - usual / 4 {
             self.arrears = 0;
         }
+        // Allow a quarter more, too, since `usual` is an estimate and its error adds up in an outage.
         // A young store's daily volume is extrapolated from hours, and must not be banked for days.
-        let expected = usual.min(self.stored_bytes);
+        let expected = usual.saturating_add(usual / 4).min(self.stored_bytes);
         self.arrears = self.arrears.saturating_add(accrued(expected, since, now));
         for _ in 0..new_days {
             self.days.push(std::mem::take(&mut self.today));
