@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 51] = [
+const REGRESSION_SEEDS: [u64; 52] = [
     40,
     39_555_266,
     200_550_122,
@@ -30,6 +30,7 @@ const REGRESSION_SEEDS: [u64; 51] = [
     2_583_945_868,
     2_809_689_863,
     2_933_933_660,
+    3_230_685_697,
     3_451_681_908,
     3_474_465_535,
     3_633_725_777,

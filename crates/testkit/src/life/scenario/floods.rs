@@ -61,12 +61,16 @@ impl Scenario {
         let events = &self.people.events;
         self.history.retain(|&number, _| events[number].author != flood.key);
         let restart_at = self.rng.random_range(0..4 * FLOOD_WAVES);
+        let is_by_regular = flood.key.is_some_and(|key| REGULAR_USERS.contains(&key));
         let mut is_reported = false;
         for wave in 0..FLOOD_WAVES {
             self.skip(flood.wave_s);
             if wave == restart_at {
                 self.log_step("restart");
                 self.site.restart();
+            }
+            if self.plan.purpose != Purpose::Public && !is_by_regular {
+                self.prune_non_member_events();
             }
             self.send_wave(flood);
             self.skip(61);
@@ -79,7 +83,6 @@ impl Scenario {
             0.11 * self.site.bytes_max as f64 / self.people.bytes(self.history.keys()) as f64;
         let lost = self.prune_history(&stored);
         let harm = format!("{flood:?} has cost {:.1} % of the history", 100.0 * lost);
-        let is_by_regular = flood.key.is_some_and(|key| REGULAR_USERS.contains(&key));
         let lost_max = match (self.plan.purpose, is_by_regular) {
             // Members are not rationed.
             (Purpose::Private, true) => 1.0,

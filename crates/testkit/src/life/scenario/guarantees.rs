@@ -204,6 +204,16 @@ impl Scenario {
         })
     }
 
+    /// Checks the order in which non-members' events were evicted, and forgets those events. Call
+    /// it before more arrive: this rank has no watermark, so it accepts older events afterwards.
+    pub(super) fn prune_non_member_events(&mut self) {
+        let stored = self.stored();
+        if let Some(what) = self.find_misordered(&self.acknowledged, &stored) {
+            self.record_violation(Guarantee::History, what);
+        }
+        self.acknowledged.retain(|number, _| stored.contains(number));
+    }
+
     /// Checks the order of the evictions since the last call, and forgets the evicted events. Returns
     /// the fraction of the bytes in `history` that was lost.
     pub(super) fn prune_history(&mut self, stored: &BTreeSet<EventIndex>) -> f64 {
