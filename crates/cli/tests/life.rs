@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 52] = [
+const REGRESSION_SEEDS: [u64; 53] = [
     40,
     39_555_266,
     200_550_122,
@@ -17,6 +17,7 @@ const REGRESSION_SEEDS: [u64; 52] = [
     1_678_235_070,
     1_776_947_667,
     1_792_764_501,
+    1_799_852_282,
     1_974_966_531,
     2_013_302_126,
     2_098_746_098,

@@ -152,6 +152,8 @@ impl Claimant {
     /// Claims the id if it is [`ClaimStatus::Free`].
     pub(in crate::machine) fn claim(&self, id: &EventId, now: Duration) -> ClaimStatus {
         let mut table = self.claims.table.lock();
+        // A machine that finds all of its ids settled never becomes busy.
+        table.settled.forget_after(SETTLED_TTL, now);
         let status = table.status(id, self.owner, now);
         if status == ClaimStatus::Free {
             table
@@ -318,6 +320,14 @@ mod tests {
         drop(first);
         assert_eq!(second.status(&ID, START), ClaimStatus::Free);
         assert_eq!(second.share_bytes(), 1000);
+    }
+
+    #[test]
+    fn settled_id_expires_while_no_machine_is_busy() {
+        let (first, second) = competing_claimants();
+        first.settle(&[(ID, Outcome::Stored)], START);
+        assert_eq!(second.claim(&ID, START), ClaimStatus::Stored);
+        assert_eq!(second.claim(&ID, START + 2 * SETTLED_TTL), ClaimStatus::Free);
     }
 
     #[test]
