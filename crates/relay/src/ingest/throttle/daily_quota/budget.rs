@@ -136,6 +136,8 @@ impl Budget {
         }
         self.bytes_max = bytes_max;
         self.spent = self.spent.min(self.capacity());
+        // The excess may have been evicted since the budget was saved, which earns no refund.
+        self.stored_bytes = self.stored_bytes.min(bytes_max);
     }
 
     pub(super) fn set_history(&mut self, bytes_per_day: u64) {

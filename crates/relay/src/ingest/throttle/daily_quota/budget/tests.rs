@@ -422,6 +422,16 @@ fn deleting_events_refunds_the_budget_but_eviction_does_not() {
 }
 
 #[test]
+fn eviction_between_the_last_save_and_a_kill_earns_no_refund() {
+    let mut saved = Budget::new(8_000, Timestamp(0));
+    saved.observe_size(10_000);
+    saved.spend(2_000);
+    saved.set_limit(8_000);
+    saved.observe_size(8_000);
+    assert_eq!(saved.left(), 1_000);
+}
+
+#[test]
 fn refill_in_one_second_steps_loses_nothing_to_rounding() {
     let mut budget = Budget::new(365_000, Timestamp(0));
     budget.spend(10_000);
