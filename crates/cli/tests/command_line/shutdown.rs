@@ -75,12 +75,16 @@ fn relay_survives_closed_log_and_sighup() {
     let dir = test_dir();
     let mut relay = dir.serve("db --set log=debug");
     relay.close_log();
+    // Scrape before the reloads, which reopen the metrics port. Each connection logs a line.
+    eventually("lost lines are counted", || {
+        drop(relay.client());
+        relay.metric("zeolite_log_lines_lost_total") > 0
+    });
     let mut factory = Factory::new(10);
     for at in 0..3 {
         relay.client().publish(&factory.note(0, TIME + at, "x"));
         relay.signal("HUP");
     }
-    eventually("lost lines are counted", || relay.metric("zeolite_log_lines_lost_total") > 0);
     relay.signal("TERM");
     assert!(relay.wait().success());
 }
