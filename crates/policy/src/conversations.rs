@@ -8,13 +8,13 @@ use std::collections::HashMap;
 
 use zeolite_proto::{EventRef, PubKey, Timestamp};
 
+use crate::Policy;
 use crate::exemptions::{is_ciphertext, tags_text_bytes};
 use crate::limits::{
     CONVERSATION_BYTES_MAX, CONVERSATIONS_MAX, ENCRYPTED_BYTES_MAX, RESPONSE_DELAY_S_MAX,
     RESPONSE_TAGS_BYTES_MAX, RESPONSES_PER_REQUEST,
 };
 use crate::members::tagged_keys;
-use crate::rules::Policy;
 
 /// The open conversations. All methods except [`Self::expects`] require verified signatures.
 #[derive(Debug, Default)]

@@ -2,7 +2,7 @@
 
 use zeolite_proto::{EventRef, Kind, Reason};
 
-use crate::rules::Policy;
+use crate::Policy;
 
 const EDIT_METADATA_KIND: Kind = Kind(9002);
 /// Sets a group's flags in older versions of NIP-29.

@@ -49,5 +49,19 @@ pub use rate_limits::{
 pub use reposts::REPOST_KINDS;
 pub use retention::{KindRange, Retention, RetentionClass, RetentionRule};
 pub use roles::{Role, Roles};
-pub use rules::Policy;
 pub use settings::{FailMode, KindRule, Rules};
+
+use std::sync::Arc;
+
+use zeolite_proto::Timestamp;
+
+/// A snapshot of the write rules and the moderation state. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Policy {
+    pub rules: Arc<Rules>,
+    pub moderation: Arc<Moderation>,
+    pub follows: Arc<Follows>,
+    /// The eviction watermark: events up to this `created_at` were evicted. Set only while the
+    /// store is still nearly full.
+    pub watermark: Option<Timestamp>,
+}

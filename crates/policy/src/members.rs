@@ -7,6 +7,7 @@ use std::fmt;
 use serde_json::{Value, json};
 use zeolite_proto::{EventRef, Filter, Kind, PubKey, TagStr};
 
+use crate::Policy;
 use crate::limits::{FOLLOWED_KEYS_MAX, LISTED_MEMBERS_MAX};
 use crate::moderation::{Decision, Moderation};
 use crate::settings::Rules;
@@ -76,7 +77,7 @@ impl Follows {
 
 /// Why a key is a member. More direct reasons sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Membership {
+enum Membership {
     Configured,
     Allowed,
     TrustRoot,
@@ -101,20 +102,20 @@ impl fmt::Display for Membership {
     }
 }
 
-/// A view of all the state that determines membership.
-pub(crate) struct Members<'a> {
-    pub(crate) rules: &'a Rules,
-    pub(crate) moderation: &'a Moderation,
-    pub(crate) follows: &'a Follows,
-}
-
-impl Members<'_> {
-    pub(crate) fn is_denied(&self, key: &PubKey) -> bool {
+impl Policy {
+    /// Whether this key is banned, or in `policy.authors_denied`.
+    pub fn is_denied(&self, key: &PubKey) -> bool {
         self.rules.authors_denied.contains(key) || self.moderation.banned_pubkeys.contains_key(key)
     }
 
-    pub(crate) fn membership(&self, key: &PubKey) -> Option<Membership> {
-        let Self { rules, moderation, follows } = self;
+    /// Whether a list, an administrator, an invitation or a follow makes this key a member, and it is
+    /// not banned.
+    pub fn is_member(&self, key: &PubKey) -> bool {
+        self.membership(key).is_some()
+    }
+
+    fn membership(&self, key: &PubKey) -> Option<Membership> {
+        let Self { rules, moderation, follows, .. } = self;
         let membership = if rules.authors.contains(key) {
             Membership::Configured
         } else if moderation.allowed_pubkeys.contains_key(key) {
@@ -133,8 +134,8 @@ impl Members<'_> {
     }
 
     /// Counts all members without iterating over the invited ones, of whom there may be a million.
-    pub(crate) fn count(&self) -> usize {
-        let Self { rules, moderation, follows } = self;
+    pub fn member_count(&self) -> usize {
+        let Self { rules, moderation, follows, .. } = self;
         let is_guest = |key: &&PubKey| moderation.guests.get(key).is_some();
         let listed =
             rules.authors.iter().chain(&rules.follows_of).chain(moderation.allowed_pubkeys.keys());
@@ -150,17 +151,18 @@ impl Members<'_> {
         others + moderation.guests.count().saturating_sub(denied.len())
     }
 
-    /// Changes when a member is added. The newest invited member suffices to detect a join.
-    pub(crate) fn checksum(&self) -> u64 {
+    /// A checksum that changes when a member is added other than through the configuration. The
+    /// newest invited member suffices to detect a join.
+    pub fn members_checksum(&self) -> u64 {
         let Self { moderation, follows, .. } = self;
         let guest = moderation.guests.newest(1);
         let keys = moderation.allowed_pubkeys.keys().chain(&guest).chain(follows.followed.keys());
         keys.map(|key| u64::from_le_bytes(key.0.as_chunks().0[0])).fold(0, u64::wrapping_add)
     }
 
-    /// Up to `max` configured, allowlisted or invited members. The order is the same on all nodes,
-    /// with the most recently invited member last.
-    pub(crate) fn explicit_members(&self, max: usize) -> Vec<PubKey> {
+    /// Up to `max` members, excluding web-of-trust follows. Configured keys come first, then keys
+    /// allowed by an administrator, then invited members, oldest first. All nodes agree on the order.
+    pub fn named_members(&self, max: usize) -> Vec<PubKey> {
         let Self { rules, moderation, .. } = self;
         let denied = rules.authors_denied.len() + moderation.banned_pubkeys.len();
         let guests = moderation.guests.oldest(max.saturating_add(denied));
@@ -171,7 +173,7 @@ impl Members<'_> {
     }
 
     /// The first `max` web-of-trust members, in key order.
-    pub(crate) fn followed(&self, max: usize) -> BTreeSet<PubKey> {
+    pub fn followed_members(&self, max: usize) -> impl Iterator<Item = PubKey> + use<> {
         let mut lowest = BTreeSet::new();
         for key in self.follows.followed.keys() {
             let is_low = lowest.len() < max || lowest.last().is_some_and(|last| key < last);
@@ -182,17 +184,17 @@ impl Members<'_> {
                 }
             }
         }
-        lowest
+        lowest.into_iter()
     }
 
-    /// Whether the event tags a member.
-    pub(crate) fn is_tagged_in(&self, event: EventRef<'_>) -> bool {
-        tagged_keys(event).any(|key| self.membership(&key).is_some())
+    /// Whether a `p` tag names a member.
+    pub fn is_addressed_to_member(&self, event: EventRef<'_>) -> bool {
+        tagged_keys(event).any(|key| self.is_member(&key))
     }
 
-    /// Lists members and their reasons, most direct first. `only` restricts the list to one key.
-    pub(crate) fn list(&self, only: Option<PubKey>) -> Value {
-        let Self { rules, moderation, follows } = self;
+    /// The `listmembers` response, most direct members first. `only` restricts it to one key.
+    pub fn list_members(&self, only: Option<PubKey>) -> Value {
+        let Self { rules, moderation, follows, .. } = self;
         let listed = rules.authors.iter().chain(moderation.allowed_pubkeys.keys());
         let denied = rules.authors_denied.len() + moderation.banned_pubkeys.len();
         let guests = moderation.guests.newest(LISTED_MEMBERS_MAX + denied);
@@ -204,10 +206,10 @@ impl Members<'_> {
                 nearest.pop_last();
             }
         }
-        nearest.iter().map(|(why, key)| self.entry(key, why)).collect()
+        nearest.iter().map(|(why, key)| self.member_entry(key, why)).collect()
     }
 
-    fn entry(&self, key: &PubKey, why: &Membership) -> Value {
+    fn member_entry(&self, key: &PubKey, why: &Membership) -> Value {
         let mut entry = json!({ "pubkey": key, "reason": why.to_string() });
         if let Some(guest) = self.moderation.guests.get(key) {
             entry["joined_at"] = json!(guest.joined_ms / 1_000);
@@ -250,7 +252,6 @@ mod tests {
     use zeolite_testkit::Factory;
 
     use super::*;
-    use crate::rules::Policy;
 
     fn key(author: usize) -> PubKey {
         Factory::unsigned(1).pubkey(author).parse().unwrap()
@@ -279,13 +280,8 @@ mod tests {
         let lists = lists.map(|(author, followed)| event(3, author, followed.map(key)));
         for (follow_steps, expected) in [(1, 0..3), (2, 0..4)] {
             let policy = policy(Rules { follow_steps, ..Rules::default() }, &lists);
-            assert!(
-                (0..10).filter(|at| policy.members().membership(&key(*at)).is_some()).eq(expected)
-            );
-            assert_eq!(
-                policy.members().membership(&key(2)),
-                Some(Membership::Followed { root: key(0) })
-            );
+            assert!((0..10).filter(|at| policy.membership(&key(*at)).is_some()).eq(expected));
+            assert_eq!(policy.membership(&key(2)), Some(Membership::Followed { root: key(0) }));
         }
     }
 

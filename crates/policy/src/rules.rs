@@ -2,29 +2,16 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
 use zeolite_proto::{
     EventRef, Filter, Kind, KindClass, Prefix, PubKey, Reason, StorageLimit, TagStr, Timestamp,
     leading_zero_bits,
 };
 
+use crate::Policy;
 use crate::exemptions::{content_text_bytes, tags_text_bytes, target_filters, targets_this_relay};
 use crate::limits::REQUEST_TEXT_BYTES_MAX;
 use crate::member_attribution::has_own_key;
-use crate::members::{Follows, Members};
-use crate::moderation::Moderation;
 use crate::settings::{KindRule, Rules};
-
-/// A snapshot of the write rules and the moderation state. Cheap to clone.
-#[derive(Clone, Debug, Default)]
-pub struct Policy {
-    pub rules: Arc<Rules>,
-    pub moderation: Arc<Moderation>,
-    pub follows: Arc<Follows>,
-    /// The eviction watermark: events up to this `created_at` were evicted. Set only while the
-    /// store is still nearly full.
-    pub watermark: Option<Timestamp>,
-}
 
 const AUTHOR_DENIED: &str = "this author may not write here";
 
@@ -246,61 +233,14 @@ impl Policy {
         Self { rules, ..self.clone() }
     }
 
-    /// Whether a `p` tag names a member.
-    pub fn is_addressed_to_member(&self, event: EventRef<'_>) -> bool {
-        self.members().is_tagged_in(event)
-    }
-
     /// Checks the kind and author of a remote signer message (NIP-46) without requiring membership.
     /// Returns whether the message is from or to a member.
     pub fn judge_signer_message(&self, event: EventRef<'_>) -> Result<bool, Reason> {
-        let members = self.members();
         self.check_kind(event.kind())?;
-        if members.is_denied(&event.pubkey()) {
+        if self.is_denied(&event.pubkey()) {
             return Err(Reason::blocked(AUTHOR_DENIED));
         }
-        Ok(self.is_member(&event.pubkey()) || members.is_tagged_in(event))
-    }
-
-    /// Whether this key is banned, or in `policy.authors_denied`.
-    pub fn is_denied(&self, key: &PubKey) -> bool {
-        self.members().is_denied(key)
-    }
-
-    /// Up to `max` members, excluding web-of-trust follows. Configured keys come first, then keys
-    /// allowed by an administrator, then invited members, oldest first.
-    pub fn named_members(&self, max: usize) -> Vec<PubKey> {
-        self.members().explicit_members(max)
-    }
-
-    /// The first `max` web-of-trust members, in key order.
-    pub fn followed_members(&self, max: usize) -> impl Iterator<Item = PubKey> + use<> {
-        self.members().followed(max).into_iter()
-    }
-
-    /// Whether a list, an administrator, an invitation or a follow makes this key a member, and it is
-    /// not banned.
-    pub fn is_member(&self, key: &PubKey) -> bool {
-        self.members().membership(key).is_some()
-    }
-
-    /// The `listmembers` response, most direct members first. `only` restricts it to one key.
-    pub fn list_members(&self, only: Option<PubKey>) -> Value {
-        self.members().list(only)
-    }
-
-    /// The total number of members, including any that [`Self::list_members`] omits.
-    pub fn member_count(&self) -> usize {
-        self.members().count()
-    }
-
-    /// A checksum that changes when a member is added other than through the configuration.
-    pub fn members_checksum(&self) -> u64 {
-        self.members().checksum()
-    }
-
-    pub(crate) fn members(&self) -> Members<'_> {
-        Members { rules: &self.rules, moderation: &self.moderation, follows: &self.follows }
+        Ok(self.is_member(&event.pubkey()) || self.is_addressed_to_member(event))
     }
 }
 
@@ -366,12 +306,14 @@ fn target_difficulty(event: EventRef<'_>) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
     use serde_json::json;
     use zeolite_proto::{Event, EventId, EventParser};
     use zeolite_testkit::Factory;
 
     use super::*;
     use crate::management::manage;
+    use crate::moderation::Moderation;
     use crate::retention::{Retention, RetentionRule};
 
     const NOW: u64 = 1_700_000_000;
