@@ -302,7 +302,11 @@ mod tests {
             let accepted = [false, true].map(|accept_mentions| {
                 let rules = Rules { accept_mentions, ..Rules::default() };
                 let policy = policy(rules, &[event(3, 0, [1, 9].map(key))]);
-                policy.judge(event(kind, author, tagged.map(key)).view(), Timestamp(0)).is_ok()
+                policy
+                    .judge(event(kind, author, tagged.map(key)).view(), Timestamp(0), &[], |_| {
+                        false
+                    })
+                    .is_ok()
             });
             assert_eq!(accepted, expected, "kind {kind} by {author} to {tagged:?}");
         }

@@ -31,36 +31,21 @@ impl Policy {
     ///
     /// Short requests to vanish from this relay are always accepted (NIP-62). Gift wraps are signed
     /// with one-time keys, so they are accepted if a recipient is a member (NIP-59).
-    pub fn judge(&self, event: EventRef<'_>, now: Timestamp) -> Result<(), Reason> {
-        self.judge_with_store(event, now, |_| false)
-    }
-
-    /// Like [`Self::judge`], but lets authors without write access delete their stored events
-    /// (NIP-09). `has_match` returns whether any stored event matches one of the filters.
-    pub fn judge_with_store(
+    ///
+    /// Members among the client's authenticated keys (`logins`) may use [one-time keys](has_own_key).
+    /// Authors without write access may delete their stored events (NIP-09): `has_match` returns
+    /// whether any stored event matches one of the filters.
+    pub fn judge(
         &self,
         event: EventRef<'_>,
         now: Timestamp,
+        logins: &[PubKey],
         has_match: impl FnOnce(&[Filter]) -> bool,
     ) -> Result<(), Reason> {
         if event.kind() == Kind::VANISH {
             self.check_vanish(event, now)
         } else {
-            self.check_rules(event, now, &[], has_match)
-        }
-    }
-
-    /// Like [`Self::judge`], but authenticated members may use [one-time keys](crate::has_own_key).
-    pub fn judge_with_logins(
-        &self,
-        event: EventRef<'_>,
-        now: Timestamp,
-        logins: &[PubKey],
-    ) -> Result<(), Reason> {
-        if has_own_key(event.kind()) {
-            self.check_rules(event, now, logins, |_| false)
-        } else {
-            self.judge(event, now)
+            self.check_rules(event, now, logins, has_match)
         }
     }
 
@@ -342,7 +327,7 @@ mod tests {
         let policy =
             Policy { rules: rules.into(), moderation: moderation.into(), ..Policy::default() };
         for &(kind, number, expected) in cases {
-            let judged = policy.judge(event(kind, number).view(), Timestamp(NOW));
+            let judged = policy.judge(event(kind, number).view(), Timestamp(NOW), &[], |_| false);
             assert_eq!(judged.err().map(|reason| reason.prefix), expected, "{kind} by {number}");
         }
     }
@@ -427,7 +412,7 @@ mod tests {
             let rules = Rules { retention, ..Rules::default() };
             let watermark = watermark.map(Timestamp);
             let policy = Policy { rules: rules.into(), watermark, ..Policy::default() };
-            let judged = |kind| policy.judge(event(kind, 0).view(), now).err();
+            let judged = |kind| policy.judge(event(kind, 0).view(), now, &[], |_| false).err();
             assert_eq!(judged(1).map(|reason| reason.text), expected.map(Into::into));
             assert_eq!(
                 (judged(5), judged(0), judged(62), judged(20_001)),
@@ -474,7 +459,7 @@ mod tests {
             let event = mined(target, bits).expect("work is found in the end");
             let rules = Rules { work_bits_min: needed, ..Rules::default() };
             let policy = Policy { rules: rules.into(), ..Policy::default() };
-            let judged = policy.judge(event.view(), Timestamp(NOW)).err();
+            let judged = policy.judge(event.view(), Timestamp(NOW), &[], |_| false).err();
             assert_eq!(judged.map(|reason| reason.text), expected.map(Into::into), "{target}");
         }
     }

@@ -36,7 +36,7 @@ fn size_limit_rules() -> Rules {
 
 fn accepts(rules: &Rules, event: &Event) -> bool {
     let policy = Policy { rules: rules.clone().into(), ..Policy::default() };
-    policy.judge(event.view(), Timestamp(0)).is_ok()
+    policy.judge(event.view(), Timestamp(0), &[], |_| false).is_ok()
 }
 
 fn make_tags(count: usize, tag: impl Fn(usize) -> Value) -> Vec<Value> {

@@ -63,7 +63,7 @@ impl ConnReader<'_> {
             }
             _ => {}
         }
-        let refusal = match policy.judge_with_logins(event, clock::steady(), logins) {
+        let refusal = match policy.judge(event, clock::steady(), logins, |_| false) {
             Err(refusal) if refusal.prefix == Prefix::Restricted => refusal,
             judged => return judged,
         };

@@ -58,7 +58,7 @@ pub(crate) fn check_policy(
     viewer: impl FnOnce() -> Arc<Viewer>,
 ) -> Result<(), Reason> {
     let is_stored = |filters: &[Filter]| has_match(store, filters, &viewer());
-    policy.judge_with_store(event, steady, is_stored)
+    policy.judge(event, steady, &[], is_stored)
 }
 
 /// Whether the viewer may read a stored event that matches. It runs on the caller's thread, so the

@@ -90,7 +90,7 @@ fn recheck_client(
         return policy.judge_signer_message(event).map(drop);
     }
     if has_own_key(kind) {
-        return policy.judge_with_logins(event, clock::steady(), viewer.logins());
+        return policy.judge(event, clock::steady(), viewer.logins(), |_| false);
     }
     if conn.auth.is_members_only() && !viewer.is_logged_in_as(&event.pubkey()) {
         conn.auth.check_reader()?;
