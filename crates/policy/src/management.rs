@@ -26,7 +26,7 @@ pub struct Method {
     /// What it does, for `--help`.
     pub about: &'static str,
     pub(crate) scope: Scope,
-    run: fn(&mut Moderation, &Params<'_>) -> Result<FollowUp, String>,
+    run: fn(&mut Moderation, &MethodCall) -> Result<FollowUp, String>,
 }
 
 /// Whether a method is replicated in a cluster, and the type of its first parameter.
@@ -88,7 +88,7 @@ const fn method(
     params: &'static str,
     about: &'static str,
     scope: Scope,
-    run: fn(&mut Moderation, &Params<'_>) -> Result<FollowUp, String>,
+    run: fn(&mut Moderation, &MethodCall) -> Result<FollowUp, String>,
 ) -> Method {
     Method { name, params, about, scope, run }
 }
@@ -102,7 +102,7 @@ pub fn methods() -> impl Iterator<Item = &'static Method> {
 pub(crate) static METHODS: &[Method] = &[
     method("supportedmethods", "", "lists the supported methods", Local(None), |_, params| {
         let names = methods().map(|method| method.name);
-        Ok(Answer(names.filter(|name| *name != params.method).collect()))
+        Ok(Answer(names.filter(|name| *name != params.method.name).collect()))
     }),
     method(
         "banpubkey",
@@ -361,35 +361,35 @@ pub fn encode_params(method: &str, typed: &[String]) -> Result<Vec<Value>, Strin
     if typed.first().is_some_and(|first| has_secret(first)) {
         return Err(format!("parameter 1 is refused: {SECRET_KEY}"));
     }
-    let mut values: Vec<Value> = typed.iter().map(|text| hide_secrets(text).into()).collect();
+    let values: Vec<Value> = typed.iter().map(|text| hide_secrets(text).into()).collect();
     let Some(method) = find_method(method) else { return Ok(values) };
     if values.is_empty() {
         return Ok(values);
     }
-    let params = Params { method: method.name, values: &values };
-    values[0] = match method.scope.parameter() {
+    let mut params = MethodCall { method, values };
+    params.values[0] = match method.scope.parameter() {
         Some(Key | Holder) => json!(params.pubkey()?),
         Some(Id) => json!(params.event()?),
         Some(Kind) => json!(params.kind()?),
         Some(Range) => json!(params.network()?.to_string()),
         Some(RoleId) => {
-            for value in values.iter_mut().skip(FIRST_NUMERIC_PARAM) {
+            for value in params.values.iter_mut().skip(FIRST_NUMERIC_PARAM) {
                 if let Some(number) = parse_integer(value) {
                     *value = number.into();
                 }
             }
-            return Ok(values);
+            return Ok(params.values);
         }
-        Some(Text) | None => return Ok(values),
+        Some(Text) | None => return Ok(params.values),
     };
-    Ok(values)
+    Ok(params.values)
 }
 
 fn find_method(name: &str) -> Option<&'static Method> {
     methods().find(|method| method.name == name)
 }
 
-/// A request with a known method.
+/// A request with a known method. Extra parameters are ignored here; [`check_params`] rejects them.
 pub(crate) struct MethodCall {
     method: &'static Method,
     values: Vec<Value>,
@@ -435,15 +435,14 @@ impl MethodCall {
 
     /// Gives a request without a reason the reason that its entry already has.
     pub(crate) fn keeping_reason(mut self, state: &Moderation) -> Self {
-        let params = self.params();
-        let (key, id) = (|| params.pubkey().ok(), || params.event().ok());
+        let (key, id) = (|| self.pubkey().ok(), || self.event().ok());
         let known = match self.method.name {
-            _ if !params.reason().is_empty() => None,
+            _ if !self.reason().is_empty() => None,
             "banpubkey" => key().and_then(|key| state.banned_pubkeys.get(&key)),
             "allowpubkey" => key().and_then(|key| state.allowed_pubkeys.get(&key)),
             "banevent" => id().and_then(|id| state.banned_events.get(&id)),
             "allowevent" => id().and_then(|id| state.allowed_events.get(&id)),
-            "blockip" => params.network().ok().and_then(|range| state.blocked_networks.get(&range)),
+            "blockip" => self.network().ok().and_then(|range| state.blocked_networks.get(&range)),
             _ => None,
         };
         if let Some(reason) = known {
@@ -453,46 +452,33 @@ impl MethodCall {
     }
 
     pub(crate) fn run(&self, state: &mut Moderation) -> Result<FollowUp, String> {
-        (self.method.run)(state, &self.params())
+        (self.method.run)(state, self)
     }
 
     /// Builds a decision with timestamp 0. `None` if the call is not replicated or is invalid.
     pub(crate) fn to_decision(&self) -> Option<Decision> {
-        let params = self.params();
         let (subject, text) = match self.method.scope {
             Local(_) => return None,
-            Replicated(Key) => (params.pubkey().ok()?.to_string(), params.reason()),
-            Replicated(Id) => (params.event().ok()?.to_string(), params.reason()),
-            Replicated(Range) => (params.network().ok()?.to_string(), params.reason()),
-            Replicated(Kind) => (params.kind().ok()?.to_string(), String::new()),
-            Replicated(Text) => (String::new(), params.text().ok()?),
+            Replicated(Key) => (self.pubkey().ok()?.to_string(), self.reason()),
+            Replicated(Id) => (self.event().ok()?.to_string(), self.reason()),
+            Replicated(Range) => (self.network().ok()?.to_string(), self.reason()),
+            Replicated(Kind) => (self.kind().ok()?.to_string(), String::new()),
+            Replicated(Text) => (String::new(), self.text().ok()?),
             Replicated(RoleId) => {
                 // `deleterole` ignores extra parameters, even invalid ones.
-                let role = params.role().unwrap_or_default();
-                (role_subject(&params.role_id(0).ok()?), role_to_json(&role))
+                let role = self.role().unwrap_or_default();
+                (role_subject(&self.role_id(0).ok()?), role_to_json(&role))
             }
             Replicated(Holder) => {
-                (holder_subject(&params.pubkey().ok()?, &params.role_id(1).ok()?), String::new())
+                (holder_subject(&self.pubkey().ok()?, &self.role_id(1).ok()?), String::new())
             }
         };
         Some(Decision { subject, at_ms: 0, method: self.method.name.into(), text })
     }
 
-    fn params(&self) -> Params<'_> {
-        Params { method: self.method.name, values: &self.values }
-    }
-}
-
-/// A request's parameters. Extra ones are ignored here; [`check_params`] rejects them.
-struct Params<'a> {
-    method: &'static str,
-    values: &'a [Value],
-}
-
-impl Params<'_> {
     fn first<T>(&self, expected: &str, read: impl Fn(&Value) -> Option<T>) -> Result<T, String> {
         let value = self.values.first().and_then(read);
-        value.ok_or_else(|| format!("{}: parameter 1 must be {expected}", self.method))
+        value.ok_or_else(|| format!("{}: parameter 1 must be {expected}", self.method.name))
     }
 
     /// Parses the first parameter, which must be a string, with `read`.
@@ -502,8 +488,9 @@ impl Params<'_> {
         read: fn(&str) -> Result<T, ValueError>,
     ) -> Result<T, String> {
         let text = self.first(expected, |value| Some(value.as_str()?.to_owned()))?;
-        read(&text)
-            .map_err(|cause| format!("{}: parameter 1 must be {expected}: {cause}", self.method))
+        read(&text).map_err(|cause| {
+            format!("{}: parameter 1 must be {expected}: {cause}", self.method.name)
+        })
     }
 
     fn pubkey(&self) -> Result<PubKey, String> {

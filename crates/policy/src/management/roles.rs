@@ -6,7 +6,7 @@ use zeolite_settings::secrets::{SECRET_KEY, has_secret};
 use super::FollowUp::Done;
 use super::Parameter::{Holder, RoleId};
 use super::Scope::Replicated;
-use super::{Method, Params, method};
+use super::{Method, MethodCall, method};
 use crate::limits::{ROLE_DESCRIPTION_BYTES_MAX, ROLE_ID_BYTES_MAX, ROLE_LABEL_BYTES_MAX};
 use crate::roles::Role;
 
@@ -80,7 +80,7 @@ pub(super) static ROLE_METHODS: [Method; 5] = [
     ),
 ];
 
-impl Params<'_> {
+impl MethodCall {
     pub(super) fn role_id(&self, at: usize) -> Result<String, String> {
         let expected = "a role's id, 1 to 64 bytes of text without line breaks";
         let id = self.optional(at, expected, |value| {
@@ -129,7 +129,7 @@ impl Params<'_> {
     }
 
     fn param_error(&self, at: usize, expected: &str) -> String {
-        format!("{}: parameter {} must be {expected}", self.method, at + 1)
+        format!("{}: parameter {} must be {expected}", self.method.name, at + 1)
     }
 }
 
