@@ -14,7 +14,7 @@ pub use process::{Process, close_descriptors_on_exec};
 pub use runner::{Decision, Runner};
 pub use state::{
     PluginEffect, PluginFault, PluginSource, PluginState, PluginVerdict, push_question,
-    push_stored_question, push_stream_question,
+    push_stored_question,
 };
 
 use std::path::{Path, PathBuf};

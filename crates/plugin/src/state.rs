@@ -23,7 +23,7 @@ mod protocol;
 #[cfg(test)]
 mod tests;
 
-pub use protocol::{PluginSource, push_question, push_stored_question, push_stream_question};
+pub use protocol::{PluginSource, push_question, push_stored_question};
 
 use std::collections::VecDeque;
 use std::time::Duration;

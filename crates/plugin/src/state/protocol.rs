@@ -30,8 +30,10 @@ const PROBE_FIELDS: &str = concat!(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PluginSource<'a> {
     Client(IpAddr),
-    Import,
+    /// A mirror's upstream, as `policy.plugin` sees it.
     Mirror(&'a str),
+    /// A mirror's upstream, as the mirror's own `down_plugin` sees it.
+    Stream(&'a str),
 }
 
 /// Appends the plugin request line for an event. `login` is the client's authenticated key, if any.
@@ -47,19 +49,12 @@ pub fn push_question(
             IpAddr::V4(v4) => ("IP4", v4.to_string()),
             IpAddr::V6(v6) => ("IP6", v6.to_string()),
         },
-        PluginSource::Import => ("Import", String::new()),
         PluginSource::Mirror(url) => ("Sync", url.to_owned()),
+        PluginSource::Stream(url) => ("Stream", url.to_owned()),
     };
     out.extend_from_slice(REQUEST_PREFIX);
     event.view().push_json(out);
     push_metadata(out, received_at, kind, &info, login);
-}
-
-/// Appends the request line for a mirror's plugin, for an event downloaded from `url`.
-pub fn push_stream_question(out: &mut Vec<u8>, event: &Event, received_at: Timestamp, url: &str) {
-    out.extend_from_slice(REQUEST_PREFIX);
-    event.view().push_json(out);
-    push_metadata(out, received_at, "Stream", url, None);
 }
 
 /// Appends the request line for a stored event that is about to be uploaded to another relay.
@@ -154,7 +149,7 @@ mod tests {
         for (source, login, kind, info) in [
             (v4, None, "IP4", "192.0.2.1"),
             (v6, Some(&login), "IP6", "2001:db8::1"),
-            (PluginSource::Import, None, "Import", ""),
+            (PluginSource::Stream("wss://a.example"), None, "Stream", "wss://a.example"),
             (PluginSource::Mirror("wss://a.example/\"x"), None, "Sync", "wss://a.example/\"x"),
         ] {
             let mut line = Vec::new();

@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, Sender, never, unbounded};
 use tokio::sync::oneshot;
 use zeolite_mirror::Settings;
-use zeolite_plugin::{Decision, Runner, push_stream_question};
+use zeolite_plugin::{Decision, PluginSource, Runner, push_question};
 use zeolite_policy::Rules;
 use zeolite_proto::{Event, Outcome};
 
@@ -100,7 +100,7 @@ impl PluginWorker {
         }
         for (token, event) in (first_token..).zip(&events) {
             let mut line = Vec::new();
-            push_stream_question(&mut line, event, clock::now(), &url);
+            push_question(&mut line, event, clock::now(), PluginSource::Stream(&url), None);
             self.plugin.ask(token, event.id(), line);
         }
         let mut refusals = vec![None; events.len()];
