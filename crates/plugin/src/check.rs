@@ -41,7 +41,7 @@ fn check_command(command: &str) -> Result<(), String> {
 /// exits, unless its stderr indicates a conflict with an instance that is already running.
 pub fn try_command(command: &str) -> Result<(), String> {
     check_command(command)?;
-    let started = Process::start_with(command, Stdio::piped());
+    let started = Process::start(command, Stdio::piped());
     let (mut process, pipes) = started.map_err(|error| format!("{SHELL}: {error}"))?;
     let Some(status) = process.wait_timeout(TEST_RUN_DURATION) else {
         // Send SIGTERM before closing stdin, in the same order as a normal shutdown.

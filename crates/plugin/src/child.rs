@@ -1,12 +1,12 @@
 //! A running plugin process, with one thread to write its stdin and one to read its stdout.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::process::{ChildStdin, ChildStdout};
+use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use crate::Process;
+use crate::process::{Pipes, Process};
 
 /// Longer output lines are truncated. A typical response is about 200 bytes.
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -32,7 +32,7 @@ impl Child {
         writes_max: usize,
         to_runner: Sender<ChildOutput>,
     ) -> io::Result<Self> {
-        let (process, stdin, stdout) = Process::start(command)?;
+        let (process, Pipes { stdin, stdout, .. }) = Process::start(command, Stdio::inherit())?;
         let (to_writer, writes) = bounded(writes_max);
         named_thread("plugin-writer").spawn(move || write(stdin, &writes))?;
         named_thread("plugin-reader").spawn(move || read_stdout(stdout, generation, &to_runner))?;

@@ -10,7 +10,7 @@ mod runner;
 mod state;
 
 pub use check::try_command;
-pub use process::{Process, close_descriptors_on_exec};
+pub use process::close_descriptors_on_exec;
 pub use runner::{Decision, Runner};
 pub use state::{
     PluginEffect, PluginFault, PluginSource, PluginState, PluginVerdict, push_question,

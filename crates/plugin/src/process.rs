@@ -34,7 +34,7 @@ pub(super) fn shell(script: &str) -> Command {
 
 /// The process group of a plugin and its children. Dropping it terminates the group, and blocks
 /// until the processes have exited.
-pub struct Process {
+pub(super) struct Process {
     /// The shell, which is the group leader. Its PID can't be reused until it is reaped.
     leader: Child,
     shutdown: Shutdown,
@@ -47,19 +47,14 @@ enum Shutdown {
 }
 
 pub(super) struct Pipes {
-    stdin: ChildStdin,
-    stdout: ChildStdout,
+    pub(super) stdin: ChildStdin,
+    pub(super) stdout: ChildStdout,
     pub(super) stderr: Option<ChildStderr>,
 }
 
 impl Process {
-    /// Spawns `command` with piped stdin and stdout. Stderr is inherited.
-    pub fn start(command: &str) -> io::Result<(Self, ChildStdin, ChildStdout)> {
-        let (process, pipes) = Self::start_with(command, Stdio::inherit())?;
-        Ok((process, pipes.stdin, pipes.stdout))
-    }
-
-    pub(super) fn start_with(command: &str, stderr: Stdio) -> io::Result<(Self, Pipes)> {
+    /// Spawns `command` with piped stdin and stdout.
+    pub(super) fn start(command: &str, stderr: Stdio) -> io::Result<(Self, Pipes)> {
         let mut shell = shell(command);
         shell.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(stderr);
         let mut leader = as_invoking_user(|| shell.spawn())?;
@@ -84,7 +79,7 @@ impl Process {
     }
 
     /// Sends SIGTERM without blocking. Processes still running after `GRACE_PERIOD` get SIGKILL.
-    pub fn terminate(&mut self) {
+    pub(super) fn terminate(&mut self) {
         if matches!(self.shutdown, Shutdown::Started(_)) {
             return;
         }

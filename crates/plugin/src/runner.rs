@@ -7,7 +7,8 @@ use zeolite_policy::Rules;
 use zeolite_proto::{EventId, LogThrottle};
 
 use crate::child::{Child, ChildOutput};
-use crate::{PluginEffect, PluginFault, PluginState, PluginVerdict, Process, ProgramFile};
+use crate::process::Process;
+use crate::{PluginEffect, PluginFault, PluginState, PluginVerdict, ProgramFile};
 
 /// Rate limit for logging invalid plugin output: 100 lines of 300 bytes, or 30 kB, per minute.
 const LOGGED_LINES_MAX: u32 = 100;
