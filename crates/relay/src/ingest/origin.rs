@@ -97,6 +97,8 @@ pub(crate) enum SenderId {
 /// A source of event batches: another relay, a cluster node or an import.
 pub(crate) struct Upstream {
     kind: UpstreamKind,
+    /// Empty for an import.
+    url: Arc<str>,
     /// Identifies the upstream in saved state, since its URL may contain a secret.
     pub(super) url_hash: u64,
     /// Each [`BackfillGuard`] holds a clone.
@@ -114,38 +116,39 @@ pub(crate) struct BackfillGuard {
     _counted: Arc<()>,
 }
 
+#[derive(PartialEq)]
 enum UpstreamKind {
-    /// The relay at this URL, which a mirror copies.
-    Relay(Arc<str>),
-    /// One of a collector's relays, by URL.
-    Collected(Arc<str>),
-    /// Another node of the cluster at this URL, or the cluster's stream.
-    Node(Arc<str>),
+    /// The relay that a mirror copies.
+    Relay,
+    /// One of a collector's relays.
+    Collected,
+    /// Another node of the cluster, or the cluster's stream.
+    Node,
     /// The `import` command.
     Import,
 }
 
 impl Upstream {
     pub(crate) fn relay(url: &str) -> Self {
-        Self::new(UpstreamKind::Relay(url.into()))
+        Self::new(UpstreamKind::Relay, url)
     }
 
     pub(crate) fn collected(url: &str) -> Self {
-        Self::new(UpstreamKind::Collected(url.into()))
+        Self::new(UpstreamKind::Collected, url)
     }
 
     pub(crate) fn node(url: &str) -> Self {
-        Self::new(UpstreamKind::Node(url.into()))
+        Self::new(UpstreamKind::Node, url)
     }
 
     pub(crate) fn import() -> Self {
-        Self::new(UpstreamKind::Import)
+        Self::new(UpstreamKind::Import, "")
     }
 
     /// Creates another upstream with the same settings, but its own signature history.
     pub(crate) fn sibling(&self, url: &str) -> Self {
         let sibling = match self.kind {
-            UpstreamKind::Collected(_) => Self::collected(url),
+            UpstreamKind::Collected => Self::collected(url),
             _ => Self::relay(url),
         };
         sibling
@@ -162,14 +165,8 @@ impl Upstream {
         self.plugin_label.is_some()
     }
 
-    /// The upstream's URL, or an empty string for an import.
     pub(crate) fn url(&self) -> &str {
-        match &self.kind {
-            UpstreamKind::Relay(url) | UpstreamKind::Collected(url) | UpstreamKind::Node(url) => {
-                url
-            }
-            UpstreamKind::Import => "",
-        }
+        &self.url
     }
 
     pub(crate) fn with_all_authors(self, admits_all_authors: bool) -> Self {
@@ -180,18 +177,17 @@ impl Upstream {
         self.admits_all_authors
     }
 
-    fn new(kind: UpstreamKind) -> Self {
-        let mut upstream = Self {
+    fn new(kind: UpstreamKind, url: &str) -> Self {
+        let digest = Sha256::digest(url);
+        Self {
             kind,
-            url_hash: 0,
+            url: url.into(),
+            url_hash: u64::from_be_bytes(std::array::from_fn(|at| digest[at])),
             backfills: Arc::default(),
             signatures: SignatureStreak::default(),
             admits_all_authors: false,
             plugin_label: None,
-        };
-        let digest = Sha256::digest(upstream.url());
-        upstream.url_hash = u64::from_be_bytes(std::array::from_fn(|at| digest[at]));
-        upstream
+        }
     }
 
     pub(crate) fn begin_backfill(&self) -> BackfillGuard {
@@ -203,7 +199,7 @@ impl Upstream {
     }
 
     pub(crate) fn is_node(&self) -> bool {
-        matches!(self.kind, UpstreamKind::Node(_))
+        self.kind == UpstreamKind::Node
     }
 }
 
@@ -261,10 +257,6 @@ impl MirrorBatch {
             waiting,
         )
     }
-
-    pub(crate) fn admits_all_authors(&self) -> bool {
-        self.upstream.admits_all_authors
-    }
 }
 
 /// The outcomes of a batch that was queued in one or more parts.
@@ -298,11 +290,11 @@ impl Origin {
     pub(crate) fn sender(&self) -> SenderId {
         match &self.source {
             Source::Client { conn, .. } => SenderId::Client(conn.id),
-            Source::Mirror(batch, _) => match &batch.upstream.kind {
-                UpstreamKind::Relay(url) | UpstreamKind::Node(url) => {
-                    SenderId::Mirror(Arc::clone(url))
+            Source::Mirror(batch, _) => match batch.upstream.kind {
+                UpstreamKind::Relay | UpstreamKind::Node => {
+                    SenderId::Mirror(Arc::clone(&batch.upstream.url))
                 }
-                UpstreamKind::Collected(_) => SenderId::Collectors,
+                UpstreamKind::Collected => SenderId::Collectors,
                 UpstreamKind::Import => SenderId::Import,
             },
         }
@@ -325,11 +317,11 @@ impl Origin {
 
     /// Whether a mirror with a single upstream has downloaded the event.
     pub(crate) fn is_from_relay(&self) -> bool {
-        matches!(&self.source, Source::Mirror(batch, _) if matches!(batch.upstream.kind, UpstreamKind::Relay(_)))
+        matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.kind == UpstreamKind::Relay)
     }
 
     pub(crate) fn is_import(&self) -> bool {
-        matches!(&self.source, Source::Mirror(batch, _) if matches!(batch.upstream.kind, UpstreamKind::Import))
+        matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.kind == UpstreamKind::Import)
     }
 
     /// When another node admitted the event.
@@ -383,13 +375,10 @@ impl Origin {
             Source::Client { conn, .. } => {
                 Some(SenderGroup::of(&client_group(conn.rate_limit_key()).to_string()))
             }
-            Source::Mirror(batch, _) if batch.upstream.admits_all_authors => None,
-            Source::Mirror(batch, _) => match &batch.upstream.kind {
-                UpstreamKind::Relay(url)
-                | UpstreamKind::Collected(url)
-                | UpstreamKind::Node(url) => Some(SenderGroup::of(url)),
-                UpstreamKind::Import => None,
-            },
+            Source::Mirror(batch, _) if batch.upstream.admits_all_authors || self.is_import() => {
+                None
+            }
+            Source::Mirror(batch, _) => Some(SenderGroup::of(batch.upstream.url())),
         }
     }
 

@@ -65,7 +65,7 @@ fn recheck_policy(
         Source::Client { conn, .. } if is_current && !conn.send_buffer.is_closing() => Ok(()),
         Source::Client { conn, .. } => recheck_client(conn, event, policy, store),
         Source::Mirror(batch, _) => {
-            let is_open = batch.admits_all_authors() && policy.rules.authors_only;
+            let is_open = batch.upstream.admits_all_authors() && policy.rules.authors_only;
             let open = is_open.then(|| policy.without_authors_only());
             let viewer = || Arc::new(Viewer::of_everything());
             check_policy(open.as_ref().unwrap_or(policy), store, event, clock::steady(), viewer)
