@@ -17,7 +17,6 @@ const WALLET_INFO: Kind = Kind(13_194);
 
 /// Request/response protocols that run through the relay, using app keys rather than user keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Protocol {
     /// Remote signing (NIP-46).
     Signer,

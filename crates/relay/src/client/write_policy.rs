@@ -42,26 +42,14 @@ impl ConnReader<'_> {
         let protocol = Protocol::of(event.kind());
         // These messages need no `AUTH`, so they must not get the mention and open-kind exemptions.
         let login = &self.conn.auth;
-        match protocol {
-            Some(Protocol::Signer) if login.carries_signers() => {
-                return self.check_signer_or_wallet_message(
-                    policy,
-                    Protocol::Signer,
-                    event,
-                    logins,
-                );
+        let needs_no_auth = |protocol: &Protocol| match protocol {
+            Protocol::Signer => login.carries_signers(),
+            Protocol::Wallet => {
+                login.is_members_only() && policy.member_behind(event, logins).is_none()
             }
-            Some(Protocol::Wallet)
-                if login.is_members_only() && policy.member_behind(event, logins).is_none() =>
-            {
-                return self.check_signer_or_wallet_message(
-                    policy,
-                    Protocol::Wallet,
-                    event,
-                    logins,
-                );
-            }
-            _ => {}
+        };
+        if let Some(protocol) = protocol.filter(needs_no_auth) {
+            return self.check_signer_or_wallet_message(policy, protocol, event, logins);
         }
         let refusal = match policy.judge(event, clock::steady(), logins, |_| false) {
             Err(refusal) if refusal.prefix == Prefix::Restricted => refusal,
@@ -122,7 +110,7 @@ fn members_only_rejection(protocol: Protocol) -> Reason {
         Protocol::Wallet => {
             "only the wallets of members may use this relay; make the wallet's key a member"
         }
-        _ => "only the signers of members may send this here",
+        Protocol::Signer => "only the signers of members may send this here",
     };
     Reason::new(Prefix::Restricted, text)
 }
