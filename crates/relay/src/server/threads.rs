@@ -48,17 +48,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use crossbeam_channel::{Receiver, Sender, bounded, never};
-use tokio::sync::{broadcast, mpsc, watch};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::RecentIds;
-use zeolite_proto::{Event, Seq};
 use zeolite_store::{Admitter, Committer, Store};
 
 use super::supervisor::Supervisor;
 use super::{AppState, InheritedState, OpenStore, Role};
 use crate::config::Config;
 use crate::data_dir::watermark_file;
-use crate::ingest::plugin::{PluginContext, PluginThread, PolicyRefusals};
+use crate::ingest::plugin::{PluginContext, PluginThread};
 use crate::ingest::{
     self, AdmitterInput, AdmitterStage, BudgetSetup, CommitterInput, DailyQuota, FileGrowth,
     MembershipCheck, Pool, Queue, Removals, ReorderBuffer, Replication, VerifierOutput, Verifiers,
@@ -79,7 +78,7 @@ use crate::system::stage::{Shortcut, Stage};
 use crate::upkeep::members::ContactLists;
 use crate::upkeep::non_member_events::NonMemberEvents;
 use crate::upkeep::removal::{RemovalThread, Remover};
-use crate::upkeep::retention::{Cause, CollectedAuthors, EvictedIdsHandover, RetentionThread};
+use crate::upkeep::retention::{Cause, CollectedAuthors, RetentionThread};
 
 const FANOUT_THREAD: &str = "fanout";
 
@@ -119,7 +118,7 @@ pub(super) fn start(
     let app =
         AppState { search: start_indexer(&mut supervisor, config, role, &app, inherited)?, ..app };
     let verifiers = Arc::new(Verifiers {
-        queue: Arc::clone(&queue),
+        queue,
         preloader: Arc::clone(&app.ingest.preloader),
         store: app.store.clone(),
         verifier: EventVerifier::default(),
@@ -130,31 +129,29 @@ pub(super) fn start(
     let (membership_check, non_member_events) = non_member_quota(&app)?.unzip();
     let daily_quota = daily_quota(config, &app).map(Arc::new);
 
-    let mut stages = Stages { supervisor: &mut supervisor, config, role, pool_size, app: &app };
+    let mut stages =
+        Stages { supervisor: &mut supervisor, config, role, pool_size, app: &app, inherited };
     let senders = stages.spawn_senders()?;
-    let to_fanout = stages.spawn_fanout(fanout_inbox, inherited.newest.clone(), senders)?;
+    let to_fanout = stages.spawn_fanout(fanout_inbox, senders)?;
     stages.spawn_query_workers()?;
     let (notify_grown, grown) = bounded(1);
     let (to_committer, returned_committer) = stages.spawn_committer(committer, notify_grown)?;
-    let ephemeral_feed = inherited.ephemeral_feed.clone();
     let (direct, returned_admitter) = stages.spawn_admitter(
         admitter,
         membership_check,
         daily_quota.clone(),
         &verifiers,
-        ephemeral_feed,
         (to_fanout, to_committer),
     )?;
     let to_admitter = direct.inbox.clone();
-    let checked = stages.spawn_plugin(direct, Arc::clone(&inherited.policy_refusals))?;
+    let checked = stages.spawn_plugin(direct)?;
     stages.spawn_verifiers(&verifiers, &checked)?;
     stages.spawn_members(contacts)?;
     let start_retention = stages.spawn_retention(
-        queue,
         to_admitter.clone(),
         clock,
-        (non_member_events, daily_quota.clone()),
-        &inherited.evicted,
+        non_member_events,
+        daily_quota.clone(),
         grown,
     )?;
     let remover = stages.spawn_purge(to_admitter.clone(), stopping.clone())?;
@@ -285,6 +282,7 @@ struct Stages<'a> {
     role: Role,
     pool_size: usize,
     app: &'a AppState,
+    inherited: &'a InheritedState,
 }
 
 impl Stages<'_> {
@@ -313,7 +311,6 @@ impl Stages<'_> {
     fn spawn_fanout(
         &mut self,
         inbox: mpsc::Receiver<FanoutInput>,
-        newest: watch::Sender<Seq>,
         senders: Option<Arc<SendQueue>>,
     ) -> io::Result<AdmitterOutput> {
         let Self { config, app, .. } = *self;
@@ -336,6 +333,7 @@ impl Stages<'_> {
             scheduler.push(&conn, Job::Replay(replay));
         };
         let (waiting, metrics) = (Arc::clone(&app.deferred_changes), Arc::clone(&app.metrics));
+        let newest = self.inherited.newest.clone();
         let stage = Stage::new(FanoutStage::new(fanout, waiting, newest, start_replay, metrics));
         let output = AdmitterOutput::new(app.fanout.clone(), &stage);
         self.supervisor.start(FANOUT_THREAD, move || fanout_driver::run(stage, inbox))?;
@@ -390,7 +388,6 @@ impl Stages<'_> {
         membership_check: Option<MembershipCheck>,
         daily_quota: Option<Arc<DailyQuota>>,
         verifiers: &Arc<Verifiers>,
-        ephemeral_feed: broadcast::Sender<Event>,
         (to_fanout, to_committer): (AdmitterOutput, Sender<CommitterInput>),
     ) -> io::Result<(VerifierOutput, Receiver<Admitter>)> {
         let Self { config, app, .. } = *self;
@@ -406,7 +403,7 @@ impl Stages<'_> {
             ephemerals: app.ephemerals.clone(),
             seen_ephemerals: RecentIds::new(EPHEMERAL_DEDUP_IDS_MAX),
             ephemeral_cache: app.ephemeral_cache.clone(),
-            ephemeral_feed,
+            ephemeral_feed: self.inherited.ephemeral_feed.clone(),
             committer: to_committer,
             replication: app.publish_queue.clone().map(|queue| Replication {
                 queue,
@@ -429,11 +426,7 @@ impl Stages<'_> {
 
     /// The plugin thread consults the write policy plugin, if there is one. Returns the inbox for
     /// verified events.
-    fn spawn_plugin(
-        &mut self,
-        direct: VerifierOutput,
-        refusals: Arc<PolicyRefusals>,
-    ) -> io::Result<VerifierOutput> {
+    fn spawn_plugin(&mut self, direct: VerifierOutput) -> io::Result<VerifierOutput> {
         let rules = &self.config.policy;
         let Some(command) = &rules.plugin else { return Ok(direct) };
         let context = PluginContext {
@@ -443,7 +436,7 @@ impl Stages<'_> {
             recall: Arc::clone(&self.app.ingest.recall),
             metrics: Arc::clone(&self.app.metrics),
             rejects_all: Arc::clone(&self.app.plugin_rejects_all),
-            refusals,
+            refusals: Arc::clone(&self.inherited.policy_refusals),
         };
         let plugin = PluginThread::new(command, rules.clone(), context);
         let (to_plugin, inbox) = bounded(PLUGIN_INBOX_BATCHES);
@@ -497,11 +490,10 @@ impl Stages<'_> {
     /// on the returned channel to start it.
     fn spawn_retention(
         &mut self,
-        queue: Arc<Queue>,
         admitter: Sender<AdmitterInput>,
         clock: DeletionClock,
-        (non_member_events, daily_quota): (Option<NonMemberEvents>, Option<Arc<DailyQuota>>),
-        handover: &Arc<EvictedIdsHandover>,
+        non_member_events: Option<NonMemberEvents>,
+        daily_quota: Option<Arc<DailyQuota>>,
         grown: Receiver<()>,
     ) -> io::Result<Sender<()>> {
         let Self { config, app, .. } = *self;
@@ -514,7 +506,7 @@ impl Stages<'_> {
         let retention = RetentionThread {
             store: app.store.clone(),
             policy: Arc::clone(&app.policy),
-            queue,
+            queue: Arc::clone(&app.ingest.preloader.queue),
             admitter,
             metrics: Arc::clone(&app.metrics),
             clock,
@@ -528,7 +520,7 @@ impl Stages<'_> {
             daily_quota,
             collected: CollectedAuthors::of(config),
             journal: app.journal.clone(),
-            handover: Arc::clone(handover),
+            handover: Arc::clone(&self.inherited.evicted),
         };
         self.supervisor.start("retention", move || retention.run())?;
         Ok(start_retention)
