@@ -111,8 +111,6 @@ impl AppState {
         let non_member_quota =
             policy.current().rules.stranger_quota_bytes().map(NonMemberQuota::new);
         let search_kinds = config.search.kinds.iter().copied();
-        let events_max = config.server.ingest_events_max;
-        let growth_step_bytes = growth_step_bytes(config, &store);
         let send_buffer = BufferLimits::new(config.live.outbox_bytes_max);
         let tracking = UsageTracking::new(&config.clients, &inherited.recent_clients);
         let unknown_messages_per_min = match config.auth.unknown_signer_messages_per_min {
@@ -125,13 +123,18 @@ impl AppState {
         let initial_syncs = Arc::new(InitialSyncs::new(&store, &policy, metrics));
         let owners = config.admin.pubkeys.iter().filter(|_| config.policy.authors_only);
         let preloader = Preloader::new(Arc::clone(queue), &store, usable_memory::bytes());
+        let ingest = Ingest::new(
+            Arc::new(preloader),
+            config.server.ingest_events_max,
+            growth_step_bytes(config, &store),
+            config.policy.plugin.is_some(),
+            Arc::clone(metrics),
+        );
         Ok(Self {
             signature_verifier: config.server.signature_verifier,
             session: Arc::new(config.session_limits()),
             store,
-            ingest: Ingest::new(Arc::new(preloader), events_max, Arc::clone(metrics))
-                .with_bytes_max(growth_step_bytes)
-                .with_plugin(config.policy.plugin.is_some()),
+            ingest,
             pacer: Arc::clone(&inherited.pacer),
             scheduler: Arc::new(QueryScheduler::new(config.server.client_memory_bytes_max)),
             inline_queries: InlineQueries::new(queries),

@@ -44,28 +44,26 @@ pub(crate) struct Ingest {
 }
 
 impl Ingest {
-    /// Allows at most `events_max` events and [`INGEST_BYTES_MAX`] bytes in flight.
-    pub(crate) fn new(preloader: Arc<Preloader>, events_max: usize, metrics: Arc<Metrics>) -> Self {
+    /// Allows at most `events_max` events and `bytes_max` bytes in flight. The latter must not
+    /// exceed [`INGEST_BYTES_MAX`].
+    pub(crate) fn new(
+        preloader: Arc<Preloader>,
+        events_max: usize,
+        bytes_max: usize,
+        has_plugin: bool,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         Self {
             preloader,
             permits: Arc::new(Semaphore::new(INGEST_BYTES_MAX)),
             first_event_permits: Arc::new(Semaphore::new(FIRST_EVENT_PERMITS as usize)),
             cost_bytes_min: (INGEST_BYTES_MAX / events_max.max(1)).max(1),
-            byte_cost: 1,
-            has_plugin: false,
+            byte_cost: INGEST_BYTES_MAX / bytes_max,
+            has_plugin,
             recall: Arc::default(),
             removals: OnceLock::new(),
             metrics,
         }
-    }
-
-    /// Lowers the limit on bytes in flight.
-    pub(crate) fn with_bytes_max(self, bytes_max: usize) -> Self {
-        Self { byte_cost: INGEST_BYTES_MAX / bytes_max, ..self }
-    }
-
-    pub(crate) fn with_plugin(self, has_plugin: bool) -> Self {
-        Self { has_plugin, ..self }
     }
 
     /// Waits while too many events are in flight, which applies TCP backpressure to the client. A
@@ -101,12 +99,7 @@ impl Ingest {
             is_ignored_request: store.ignores_request(event.view()),
             _permit: permit,
         };
-        self.attach_removal_log(Submission::new(
-            source,
-            event,
-            Some(received),
-            Some(policy_version),
-        ))
+        Submission::new(source, event, Some(received), Some(policy_version), self.removals.get())
     }
 
     fn cost_bytes(&self, event: EventRef<'_>) -> usize {
@@ -121,11 +114,6 @@ impl Ingest {
         } else {
             0
         }
-    }
-
-    fn attach_removal_log(&self, mut submission: Submission) -> Submission {
-        submission.origin.removals = self.removals.get().cloned();
-        submission
     }
 
     /// A backlog at the write policy plugin can hold all permits for minutes. An event therefore
@@ -175,12 +163,13 @@ impl Ingest {
             outcomes.push(answered);
             let submissions = part.into_iter().enumerate().map(|(at, event)| {
                 let source = Source::Mirror(Arc::clone(&batch), at);
-                self.attach_removal_log(Submission::new(
+                Submission::new(
                     source,
                     ReceivedEvent::Hashed(event),
                     None,
                     None,
-                ))
+                    self.removals.get(),
+                )
             });
             self.preloader.push(submissions.collect());
         }
@@ -256,7 +245,8 @@ mod tests {
         ] {
             let preloader = Preloader::new(Arc::new(Queue::new(1)), &store, memory_bytes);
             preloader.cache.on_lookups(1, Duration::ZERO, &store);
-            let ingest = Ingest::new(Arc::new(preloader), 10_000, Arc::default());
+            let ingest =
+                Ingest::new(Arc::new(preloader), 10_000, INGEST_BYTES_MAX, false, Arc::default());
             let conn = Conn::for_tests(1);
             (0..SENT_EVENTS).for_each(|_| conn.duplicates.add(sends_duplicates));
             let mut accepted = Vec::new();

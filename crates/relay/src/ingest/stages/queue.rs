@@ -10,6 +10,7 @@ use zeolite_proto::{Event, EventError, EventRef, Timestamp, UnhashedEvent};
 use zeolite_store::Snapshot;
 
 use self::round_robin::FairQueue;
+use crate::data_dir::removals::RemovalLog;
 use crate::ingest::checks::recheck::PolicyVersion;
 use crate::ingest::origin::{Origin, SenderId, Source};
 use crate::limits::{
@@ -69,6 +70,7 @@ impl Submission {
         event: ReceivedEvent,
         received: Option<Instant>,
         policy_version: Option<PolicyVersion>,
+        removals: Option<&Arc<RemovalLog>>,
     ) -> Self {
         let view = event.view();
         let store_cost = store_cost(view);
@@ -79,7 +81,7 @@ impl Submission {
             receipt,
             source,
             policy_version,
-            removals: None,
+            removals: removals.cloned(),
             in_flight: None,
             held_response: None,
         };
@@ -333,7 +335,7 @@ pub(crate) mod tests {
         let submission = |at: usize| {
             let event = factory.draft(0).at(at as u64).tags(tags.clone()).build().to_string();
             let event = EventParser::new().parse(&event).expect("an event");
-            Submission::new(Source::for_tests(conn), ReceivedEvent::Hashed(event), None, None)
+            Submission::new(Source::for_tests(conn), ReceivedEvent::Hashed(event), None, None, None)
         };
         (0..events).map(submission).collect()
     }

@@ -205,7 +205,7 @@ mod tests {
                 }
                 let event = UnhashedEvent::from_json(&json.to_string(), &mut EventParser::new());
                 let event = ReceivedEvent::Unhashed(event.unwrap());
-                queue.push(vec![Submission::new(source, event, None, None)]);
+                queue.push(vec![Submission::new(source, event, None, None, None)]);
                 let checked = verifiers.check(queue.take().unwrap());
                 queue.verified();
                 matches!(checked.events[0].1, VerifyOutcome::Duplicate { .. })
