@@ -53,7 +53,7 @@ impl BackfillJob {
         &mut self,
         context: &mut QueryContext,
         now: Timestamp,
-    ) -> Result<JobStatus, ReadError> {
+    ) -> anyhow::Result<JobStatus> {
         let Self { subscription, pass } = self;
         if pass.is_none() {
             *pass = BackfillPass::begin(subscription, context);

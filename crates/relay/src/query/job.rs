@@ -1,6 +1,5 @@
 //! The jobs of query workers: the stored events for a `REQ`, a `COUNT`, and a replay of the log.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -9,7 +8,7 @@ use zeolite_proto::{EoseHint, EventRef, Filter, Reason, RelayMsg, Seq, SubId, Ti
 #[cfg(feature = "search")]
 use zeolite_search::SearchScan;
 use zeolite_session::{NegKey, SubKey};
-use zeolite_store::{Count as StoredCount, ReadError, Scan, ScanState, SliceBudget};
+use zeolite_store::{Count as StoredCount, Scan, ScanState, SliceBudget};
 use zeolite_websocket::push_text;
 
 use super::auth_backfill::BackfillJob;
@@ -230,23 +229,19 @@ impl Job {
                 return JobStatus::Parked;
             }
         }
-        match self {
-            Self::Query(query) => {
-                let slice = query.slice(context, now);
-                slice.unwrap_or_else(|error| close_with_error(&query.subscription, context, &error))
-            }
-            Self::Replay(replay) => {
-                let slice = replay_slice(replay, context, now);
-                slice
-                    .unwrap_or_else(|error| close_with_error(&replay.subscription, context, &error))
-            }
-            Self::Backfill(job) => {
-                let slice = job.slice(context, now);
-                slice.unwrap_or_else(|error| close_with_error(&job.subscription, context, &error))
-            }
-            Self::Count(count) => count.run(context, now),
-            Self::Reconcile(job) => job.run(context, now),
-        }
+        let (slice, subscription) = match self {
+            Self::Query(query) => (query.slice(context, now), &query.subscription),
+            Self::Replay(replay) => (replay_slice(replay, context, now), &replay.subscription),
+            Self::Backfill(job) => (job.slice(context, now), &job.subscription),
+            Self::Count(count) => return count.run(context, now),
+            Self::Reconcile(job) => return job.run(context, now),
+        };
+        slice.unwrap_or_else(|error| {
+            tracing::error!(%error, "query failed");
+            context.frames.clear();
+            subscription.end_with(Reason::error("the store could not be read"));
+            JobStatus::Done(Some(FanoutInput::Detach(subscription.conn.id, subscription.key)))
+        })
     }
 }
 
@@ -347,7 +342,7 @@ fn replay_slice(
     replay: &mut Replay,
     context: &mut QueryContext,
     now: Timestamp,
-) -> Result<JobStatus, ReadError> {
+) -> anyhow::Result<JobStatus> {
     let Replay { subscription, after, through } = replay;
     let QueryContext { store, budget, frames, .. } = context;
     let is_wanted = |seq: Seq, event: EventRef<'_>| {
@@ -401,15 +396,4 @@ pub(super) fn send_partial_results(subscription: &Subscription, frames: &mut Vec
         true if subscription.conn.send_buffer.has_space_for_results() => JobStatus::More,
         true => JobStatus::Parked,
     }
-}
-
-fn close_with_error(
-    subscription: &Subscription,
-    context: &mut QueryContext,
-    error: &dyn Display,
-) -> JobStatus {
-    tracing::error!(%error, "query failed");
-    context.frames.clear();
-    subscription.end_with(Reason::error("the store could not be read"));
-    JobStatus::Done(Some(FanoutInput::Detach(subscription.conn.id, subscription.key)))
 }
