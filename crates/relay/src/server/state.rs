@@ -46,6 +46,8 @@ pub struct AppState {
     pub(crate) pacer: Arc<CollectorPacer>,
     pub(crate) scheduler: Arc<QueryScheduler>,
     pub(crate) inline_queries: InlineQueries,
+    /// The template for [`Self::worker_context`].
+    pub(super) queries: QueryContext,
     pub(crate) reconciliations: Arc<Reconciliations>,
     pub(crate) search_kinds: Arc<SearchKinds>,
     /// `None` if search is off.
@@ -107,7 +109,14 @@ impl AppState {
         } else {
             None
         };
-        let queries = query_context(config, &store, &policy, ephemeral_cache.as_ref(), metrics);
+        let ephemerals = ephemeral_cache.clone().map(|events| EphemeralSource {
+            events,
+            policy: Arc::clone(&policy),
+            store: store.clone(),
+        });
+        let steps = StepCounter::new(metrics);
+        let queries =
+            QueryContext { ephemerals, steps, ..QueryContext::new(&config.query, &store) };
         let non_member_quota =
             policy.current().rules.stranger_quota_bytes().map(NonMemberQuota::new);
         let search_kinds = config.search.kinds.iter().copied();
@@ -137,7 +146,8 @@ impl AppState {
             ingest,
             pacer: Arc::clone(&inherited.pacer),
             scheduler: Arc::new(QueryScheduler::new(config.server.client_memory_bytes_max)),
-            inline_queries: InlineQueries::new(queries),
+            inline_queries: InlineQueries::new(queries.clone()),
+            queries,
             reconciliations: Reconciliations::new(config.negentropy.clone(), Arc::clone(metrics)),
             search_kinds: Arc::new(SearchKinds::new(search_kinds, config.private_kinds())),
             #[cfg(feature = "search")]
@@ -170,9 +180,8 @@ impl AppState {
     }
 
     /// The context for a query worker. Unlike the inline context, it includes the search index.
-    pub(super) fn worker_context(&self, config: &Config) -> QueryContext {
-        let kept = self.ephemeral_cache.as_ref();
-        let context = query_context(config, &self.store, &self.policy, kept, &self.metrics);
+    pub(super) fn worker_context(&self) -> QueryContext {
+        let context = self.queries.clone();
         #[cfg(feature = "search")]
         let context = QueryContext { search: self.search.clone(), ..context };
         context
@@ -192,24 +201,5 @@ impl AppState {
     pub(crate) async fn send_to_fanout(&self, message: FanoutInput) {
         // This fails only while the relay is stopping.
         let _stopping = self.fanout.send(message).await;
-    }
-}
-
-fn query_context(
-    config: &Config,
-    store: &Store,
-    policy: &Arc<PolicyState>,
-    ephemeral_cache: Option<&Arc<EphemeralCache>>,
-    metrics: &Metrics,
-) -> QueryContext {
-    let ephemerals = ephemeral_cache.map(|events| EphemeralSource {
-        events: Arc::clone(events),
-        policy: Arc::clone(policy),
-        store: store.clone(),
-    });
-    QueryContext {
-        ephemerals,
-        steps: StepCounter::new(metrics),
-        ..QueryContext::new(&config.query, store)
     }
 }

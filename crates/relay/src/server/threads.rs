@@ -349,7 +349,7 @@ impl Stages<'_> {
             let scheduler = Arc::clone(&app.scheduler);
             let fanout = app.fanout.clone();
             let waiting = Arc::clone(&app.deferred_changes);
-            let context = app.worker_context(config);
+            let context = app.worker_context();
             let metrics = Arc::clone(&app.metrics);
             self.supervisor.start(format!("query-{at}"), move || {
                 query::run_worker(&scheduler, &fanout, &waiting, context, &metrics)
