@@ -73,12 +73,7 @@ impl RateLimiter<'_> {
 
     /// Charges for received bytes, and returns how long to wait before the next read.
     pub(super) fn charge_bytes(&self, bytes: usize) -> Option<Duration> {
-        let wait = self.quota?.charge_bytes(bytes);
-        if wait.is_zero() {
-            return None;
-        }
-        self.counters.bytes.increment(1);
-        Some(wait)
+        self.charge(Resource::Bytes, bytes as u64).inspect(|_| self.counters.bytes.increment(1))
     }
 
     /// Charges even if that overdraws the bucket, and returns how long the client must then wait.

@@ -1,14 +1,14 @@
 //! A per-IP, per-minute rate limit for rare actions, such as trying a wrong invite code.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use zeolite_policy::{TokenBucket, client_group};
+use zeolite_policy::TokenBucket;
 
 use crate::config::ClientsConfig;
-use crate::limits::CLIENTS_MAX;
+use crate::conn::rate_limits::table_key;
 
 /// Buckets refill per second, so charging 60 tokens per use gives a per-minute rate.
 const TOKENS_PER_ATTEMPT: u64 = 60;
@@ -26,16 +26,12 @@ impl AddressLimiter {
         Self { per_min, clients: clients.clone(), start: Instant::now(), buckets: Mutex::default() }
     }
 
-    fn allows_any(&self) -> bool {
-        self.per_min > 0
-    }
-
     pub(crate) fn has_room(&self, address: IpAddr) -> bool {
         if self.clients.exempts(address) {
             return true;
         }
         let buckets = self.buckets.lock();
-        self.take(&mut buckets.get(&bucket_key(&buckets, address)).copied().unwrap_or_default())
+        self.take(&mut buckets.get(&table_key(&buckets, address)).copied().unwrap_or_default())
     }
 
     /// Charges for one use. Returns false if the IP address is over its limit.
@@ -44,7 +40,7 @@ impl AddressLimiter {
             return true;
         }
         let mut buckets = self.buckets.lock();
-        let group = bucket_key(&buckets, address);
+        let group = table_key(&buckets, address);
         self.take(buckets.entry(group).or_default())
     }
 
@@ -55,23 +51,9 @@ impl AddressLimiter {
     }
 
     fn take(&self, bucket: &mut TokenBucket) -> bool {
-        self.allows_any()
-            && bucket
-                .take(
-                    self.start.elapsed(),
-                    TOKENS_PER_ATTEMPT,
-                    self.per_min,
-                    TOKENS_PER_ATTEMPT * self.per_min,
-                )
-                .is_ok()
+        let (now, burst) = (self.start.elapsed(), TOKENS_PER_ATTEMPT * self.per_min);
+        self.per_min > 0 && bucket.take(now, TOKENS_PER_ATTEMPT, self.per_min, burst).is_ok()
     }
-}
-
-/// Addresses beyond [`CLIENTS_MAX`] share one bucket.
-fn bucket_key(buckets: &HashMap<IpAddr, TokenBucket>, address: IpAddr) -> IpAddr {
-    let group = client_group(address);
-    let is_full = buckets.len() >= CLIENTS_MAX && !buckets.contains_key(&group);
-    if is_full { Ipv4Addr::UNSPECIFIED.into() } else { group }
 }
 
 #[cfg(test)]

@@ -143,28 +143,19 @@ impl Clients {
     ) -> Option<ClientQuota> {
         if self.shared.limits.exempts(address) {
             // An exempt address shares no budget with the rest of its /64.
-            let shared = Arc::clone(&self.unlimited);
-            return Some(ClientQuota {
-                per_conn: Buckets::default(),
-                per_ip: Arc::default(),
-                shared,
-            });
+            return Some(ClientQuota::new(Arc::default(), &self.unlimited));
         }
         if self.hidden.addresses.contains(address) {
             let hidden = Some(self.hidden.register(address));
-            let per_ip =
-                Arc::new(AddressBudget { hidden, ..AddressBudget::new(&self.shared.limits) });
-            let shared = Arc::clone(&self.shared);
-            return Some(ClientQuota { per_conn: Buckets::default(), per_ip, shared });
+            let per_ip = AddressBudget { hidden, ..AddressBudget::new(&self.shared.limits) };
+            return Some(ClientQuota::new(Arc::new(per_ip), &self.shared));
         }
         let mut by_group = self.by_group.lock();
         let budget = self.budget(&mut by_group, address);
         // Each connection holds one reference, and the table another.
         let connections = Arc::strong_count(budget) - 1;
-        (connections < connections_max.unwrap_or(usize::MAX)).then(|| {
-            let (per_ip, shared) = (Arc::clone(budget), Arc::clone(&self.shared));
-            ClientQuota { per_conn: Buckets::default(), per_ip, shared }
-        })
+        (connections < connections_max.unwrap_or(usize::MAX))
+            .then(|| ClientQuota::new(Arc::clone(budget), &self.shared))
     }
 
     /// Looks up an IP address's bandwidth limit, without registering a connection.
@@ -181,9 +172,7 @@ impl Clients {
         by_group: &'a mut HashMap<IpAddr, Arc<AddressBudget>>,
         address: IpAddr,
     ) -> &'a Arc<AddressBudget> {
-        let group = client_group(address);
-        let is_full = by_group.len() >= CLIENTS_MAX && !by_group.contains_key(&group);
-        let group = if is_full { Ipv4Addr::UNSPECIFIED.into() } else { group };
+        let group = table_key(by_group, address);
         by_group.entry(group).or_insert_with(|| Arc::new(AddressBudget::new(&self.shared.limits)))
     }
 
@@ -200,18 +189,24 @@ impl Clients {
     }
 }
 
+/// An IP address's key in a per-client table. Addresses beyond [`CLIENTS_MAX`] share one entry.
+pub(super) fn table_key<T>(table: &HashMap<IpAddr, T>, address: IpAddr) -> IpAddr {
+    let group = client_group(address);
+    let is_full = table.len() >= CLIENTS_MAX && !table.contains_key(&group);
+    if is_full { Ipv4Addr::UNSPECIFIED.into() } else { group }
+}
+
 impl ClientQuota {
+    fn new(per_ip: Arc<AddressBudget>, shared: &Arc<SharedLimits>) -> Self {
+        Self { per_conn: Buckets::default(), per_ip, shared: Arc::clone(shared) }
+    }
+
     pub(super) fn send_limit(&self) -> Option<&Arc<SendLimit>> {
         self.per_ip.send_limit.as_ref()
     }
 
     pub(crate) fn limits_events(&self) -> bool {
         self.buckets(Resource::Events).iter().any(|(rate, ..)| rate.is_some())
-    }
-
-    /// Charges for bytes that were received, and returns how long to wait before more are read.
-    pub(crate) fn charge_bytes(&self, bytes: usize) -> Duration {
-        self.charge(Resource::Bytes, bytes as u64)
     }
 
     /// Charges even if that overdraws the buckets, and returns the time until they recover.
@@ -312,9 +307,12 @@ mod tests {
             register().pay(Resource::Queries, 2).is_ok(),
             "the address has no budget for queries"
         );
-        assert!(first.charge_bytes(100).is_zero() && second.charge_bytes(100).is_zero());
-        assert!(!first.charge_bytes(1).is_zero(), "its own");
-        assert!(!third.charge_bytes(1).is_zero(), "the address's");
+        assert!(
+            first.charge(Resource::Bytes, 100).is_zero()
+                && second.charge(Resource::Bytes, 100).is_zero()
+        );
+        assert!(!first.charge(Resource::Bytes, 1).is_zero(), "its own");
+        assert!(!third.charge(Resource::Bytes, 1).is_zero(), "the address's");
     }
 
     #[test]
