@@ -41,13 +41,9 @@ pub enum Effect {
     CheckLogin(Event),
     /// The client has authenticated: use this viewer for further access checks.
     LoggedIn(Arc<Viewer>),
-    /// An event was rejected: send `reply`, its `OK false`. If the prefix is `auth-required`, send
-    /// the challenge first, as for [`Effect::Demand`].
-    Refuse {
-        reply: Vec<u8>,
-        /// Why the event was rejected, for metrics and logging.
-        reason: Reason,
-    },
+    /// An event was rejected: send its `OK false`. If the prefix is `auth-required`, send the
+    /// challenge first, as for [`Effect::Demand`].
+    Refuse { id: String, reason: Reason },
     /// Send `reply`, which rejects an AUTH only because its relay URL doesn't match ours. This
     /// usually indicates a misconfiguration.
     WrongLoginUrl { reply: Vec<u8>, url: String },
@@ -180,7 +176,7 @@ impl Session {
     fn handle_event(&mut self, now: Timestamp, event: Event) {
         match self.check_published(now, event.view()) {
             Ok(()) => self.push(Effect::Ingest(event)),
-            Err(reason) => self.reject_event(&event.view().id().to_string(), reason),
+            Err(reason) => self.push(Effect::Refuse { id: event.id().to_string(), reason }),
         }
     }
 
@@ -329,7 +325,7 @@ impl Session {
 
     fn reject_malformed(&mut self, MsgError { blame, reason }: MsgError) {
         match blame {
-            Blame::Event(id) => self.reject_event(&id, reason),
+            Blame::Event(id) => self.push(Effect::Refuse { id, reason }),
             Blame::Sub(sub) => {
                 self.unsubscribe(&sub);
                 self.close_sub(&sub, reason);
@@ -341,11 +337,6 @@ impl Session {
             }
             Blame::Message => self.notice(&reason),
         }
-    }
-
-    fn reject_event(&mut self, id: &str, reason: Reason) {
-        let reply = encode(&RelayMsg::Ok(id, Err(reason.clone())));
-        self.push(Effect::Refuse { reply, reason });
     }
 
     fn unsubscribe(&mut self, sub: &str) {

@@ -195,14 +195,7 @@ impl ConnReader<'_> {
                     self.app.lockouts.auth.on_success();
                 }
             }
-            Effect::Refuse { reply, reason } => {
-                self.conn.log_rejection(&reason, || author_and_kind(input));
-                self.app.metrics.record_early_rejection(reason.prefix);
-                match reason.prefix {
-                    Prefix::AuthRequired => self.conn.send_auth_required(&reply),
-                    _ => self.conn.send_buffer.reply_json(&reply),
-                }
-            }
+            Effect::Refuse { id, reason } => self.reject_event(&id, reason, input),
             Effect::Ingest(event) => {
                 let is_paid = self.state.is_event_charged || self.limiter().try_charge_event();
                 if is_paid && event.kind().is_membership_request() {

@@ -89,10 +89,13 @@ pub(crate) fn check(rule: &str, limits: &SessionLimits, steps: &[Step], expected
 /// Renders a reply as its JSON, and any other effect as a short description.
 fn describe(effect: &Effect) -> String {
     match effect {
-        Effect::Reply(json)
-        | Effect::Refuse { reply: json, .. }
-        | Effect::WrongLoginUrl { reply: json, .. } => {
+        Effect::Reply(json) | Effect::WrongLoginUrl { reply: json, .. } => {
             String::from_utf8(json.clone()).expect("replies are UTF-8")
+        }
+        Effect::Refuse { id, reason } => {
+            let mut json = Vec::new();
+            zeolite_proto::RelayMsg::Ok(id, Err(reason.clone())).encode(&mut json);
+            String::from_utf8(json).expect("replies are UTF-8")
         }
         Effect::Demand(json) => format!("demand {}", String::from_utf8_lossy(json)),
         Effect::CheckLogin(event) => format!("check login {}", event.view().id()),
