@@ -187,25 +187,15 @@ struct Context<'a> {
 }
 
 impl Pass<'_> {
-    pub fn run(&self, remove: &mut RemoveFn<'_>) -> anyhow::Result<Report> {
-        self.run_offline(None, remove)
-    }
-
-    /// Like [`Self::run`], and evicts in the same order as a relay with this configuration.
+    /// Runs the pass offline. It evicts in the same order as a relay with this configuration.
     pub fn run_for(&self, config: &Config, remove: &mut RemoveFn<'_>) -> anyhow::Result<Report> {
-        let Some(collected) = CollectedAuthors::of(config) else { return self.run(remove) };
-        let policy = PolicyState::open(config.rules(), self.store.dir())?;
-        ContactLists::load(self.store, &policy)?;
-        let priority_keys =
-            PriorityKeys::read(self.store, &collected, &policy.current(), self.now)?;
-        self.run_offline(Some(priority_keys), remove)
-    }
-
-    fn run_offline(
-        &self,
-        priority_keys: Option<PriorityKeys>,
-        remove: &mut RemoveFn<'_>,
-    ) -> anyhow::Result<Report> {
+        let priority_keys = if let Some(collected) = CollectedAuthors::of(config) {
+            let policy = PolicyState::open(config.rules(), self.store.dir())?;
+            ContactLists::load(self.store, &policy)?;
+            Some(PriorityKeys::read(self.store, &collected, &policy.current(), self.now)?)
+        } else {
+            None
+        };
         let context = Context {
             present: self.now,
             non_member_events: &|| read_non_member_events(self.store, self.retention, self.now),

@@ -185,7 +185,7 @@ fn vanished_events_awaiting_removal_cause_no_eviction() {
     let _uncommitted = admitter.admit(vec![parse(request.json())], now).unwrap();
 
     let pass = Pass { store: &store, retention: &retention, now, is_dry: false };
-    assert_eq!(pass.run(&mut |_| Ok(true)).unwrap().total().bytes, 0);
+    assert_eq!(pass.run_for(&Config::default(), &mut |_| Ok(true)).unwrap().total().bytes, 0);
 }
 
 #[test]
