@@ -41,29 +41,30 @@ pub(crate) fn targets_this_relay(request: EventRef<'_>, own_urls: &[String]) -> 
 
 /// Builds filters for a deletion's first targets, restricted to its author's own events (NIP-09).
 pub(crate) fn target_filters(deletion: EventRef<'_>) -> Vec<Filter> {
-    let author = deletion.pubkey();
-    let own = || Filter::new().authors([author]);
     let mut ids = Vec::new();
     let mut filters = Vec::new();
     let targets = deletion.letter_tags().filter(|(letter, _)| matches!(letter, b'e' | b'a'));
     for (letter, value) in targets.take(DELETION_LOOKUPS_MAX) {
         if let (b'e', TagStr::Hex(id)) = (letter, value) {
             ids.push(EventId(*id));
-        } else if letter == b'a'
-            && let Some(address) = Address::parse(value)
-            && address.author == author
-        {
-            let mut filter = own().kinds([address.kind.0]).until(deletion.created_at());
-            if !address.d.is_empty() {
-                filter = filter.tag('d', [String::from_utf8_lossy(&address.d)]);
-            }
-            filters.push(filter.limit(1));
+        } else if letter == b'a' {
+            filters.extend(own_address_filter(deletion, value));
         }
     }
     if !ids.is_empty() {
-        filters.push(own().ids(ids));
+        filters.push(Filter::new().authors([deletion.pubkey()]).ids(ids));
     }
     filters
+}
+
+/// A filter for what a deletion's `a` tag removes. `None` unless the address is its author's.
+pub fn own_address_filter(request: EventRef<'_>, tag: TagStr<'_>) -> Option<Filter> {
+    let address = Address::parse(tag).filter(|address| address.author == request.pubkey())?;
+    let mut filter = Filter::new().authors([address.author]).kinds([address.kind.0]);
+    if !address.d.is_empty() {
+        filter = filter.tag('d', [String::from_utf8_lossy(&address.d)]);
+    }
+    Some(filter.until(request.created_at()).limit(1))
 }
 
 /// The content bytes that count as text. Ciphertext is exempt up to `ENCRYPTED_BYTES_MAX`.

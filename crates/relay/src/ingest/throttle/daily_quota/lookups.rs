@@ -3,8 +3,8 @@
 use std::cell::RefCell;
 use std::collections::HashMap;
 
-use zeolite_policy::has_own_key;
-use zeolite_proto::{Address, EventId, EventRef, Filter, Kind, PubKey, Seq, TagStr};
+use zeolite_policy::{has_own_key, own_address_filter};
+use zeolite_proto::{EventId, EventRef, Filter, Kind, PubKey, Seq, TagStr};
 use zeolite_store::{Scan, SliceBudget, Store, event_bytes};
 
 use crate::system::clock;
@@ -109,15 +109,6 @@ impl Lookups {
         }
         bytes
     }
-}
-
-fn own_address_filter(request: EventRef<'_>, tag: TagStr<'_>) -> Option<Filter> {
-    let address = Address::parse(tag).filter(|address| address.author == request.pubkey())?;
-    let mut filter = Filter::new().authors([address.author]).kinds([address.kind.0]);
-    if !address.d.is_empty() {
-        filter = filter.tag('d', [String::from_utf8_lossy(&address.d)]);
-    }
-    Some(filter.until(request.created_at()).limit(1))
 }
 
 /// The person or the group chat that a private message is for.
