@@ -61,7 +61,7 @@ use zeolite_cluster::{ClusterKey, EventBatch, LocalNode, NodeState, StreamPositi
 use zeolite_mirror::HostShare;
 use zeolite_policy::{Decision, Moderation};
 use zeolite_proto::{Outcome, PubKey, Timestamp};
-use zeolite_store::{Store, Tombstone};
+use zeolite_store::{Removal, Store, Tombstone};
 
 use self::collector_sharding::CollectorSharding;
 pub(crate) use self::peer::NODE_QUERY;
@@ -348,8 +348,8 @@ impl Node {
     /// Applies another node's tombstones, and logs them for the remaining nodes. Blocks on the
     /// disk.
     fn add_tombstones(&self, tombstones: &[Tombstone]) -> anyhow::Result<()> {
-        let message = |done| AdmitterInput::AddTombstones { tombstones: tombstones.to_vec(), done };
-        AdmitterInput::send_and_wait(&self.admitter, message)?;
+        let removal = Removal::Tombstones(tombstones.to_vec(), clock::steady());
+        AdmitterInput::remove_and_wait(&self.admitter, removal)?;
         self.tombstones.add(tombstones);
         Ok(())
     }

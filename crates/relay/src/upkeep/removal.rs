@@ -8,7 +8,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use tokio_util::sync::CancellationToken;
 use zeolite_proto::{EventId, Filter, PubKey, Seq, Timestamp};
-use zeolite_store::{ArchivePart, Scan, ScanState, SliceBudget, Store};
+use zeolite_store::{ArchivePart, Removal, Scan, ScanState, SliceBudget, Store};
 
 use self::reposts::RepostSweep;
 use crate::data_dir::policy::PolicyState;
@@ -148,23 +148,20 @@ impl RemovalThread {
         if seqs.is_empty() {
             return Ok(());
         }
-        self.send_to_admitter(|done| AdmitterInput::Remove { seqs, done })
+        self.send_to_admitter(Removal::Events(seqs))
     }
 
     fn wipe_archive(&self, parts: Vec<ArchivePart>) -> anyhow::Result<()> {
         if parts.is_empty() {
             return Ok(());
         }
-        self.send_to_admitter(|done| AdmitterInput::WipeArchive { parts, done })
+        self.send_to_admitter(Removal::Archived(parts))
     }
 
     /// Sends one request to the admitter and waits, so that client events are admitted in between.
-    fn send_to_admitter(
-        &self,
-        message: impl FnOnce(Sender<()>) -> AdmitterInput,
-    ) -> anyhow::Result<()> {
+    fn send_to_admitter(&self, removal: Removal) -> anyhow::Result<()> {
         anyhow::ensure!(!self.stopping.is_cancelled(), "the relay stops");
-        AdmitterInput::send_and_wait(&self.admitter, message)
+        AdmitterInput::remove_and_wait(&self.admitter, removal)
     }
 }
 

@@ -17,10 +17,9 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, never};
 use tokio::sync::broadcast;
 use zeolite_mirror::RecentIds;
 use zeolite_policy::{Moderation, Policy, has_own_key};
-use zeolite_proto::{Event, Kind, Outcome, Reason, Seq, Timestamp, Verified};
+use zeolite_proto::{Event, Kind, Outcome, Reason, Timestamp, Verified};
 use zeolite_store::{
-    Admitted, Admitter, ArchivePart, Backlog, BacklogStep, PendingBatch, Removal, RemovalStep,
-    Tombstone, WriteError,
+    Admitted, Admitter, Backlog, BacklogStep, PendingBatch, Removal, RemovalStep, WriteError,
 };
 
 use self::batch::{AdmitBatch, Entry, EventState, StoreCandidate};
@@ -48,22 +47,8 @@ use crate::system::clock;
 /// fills, then publishers wait.
 pub(crate) enum AdmitterInput {
     Checked(CheckedBatch),
-    /// Removes these events. `done` gets a message once the removal is on disk, and is dropped if
-    /// it fails.
-    Remove {
-        seqs: Vec<Seq>,
-        done: Sender<()>,
-    },
-    /// Removes these parts of the archive. `done` works as in `Remove`.
-    WipeArchive {
-        parts: Vec<ArchivePart>,
-        done: Sender<()>,
-    },
-    /// Stores another node's tombstones. `done` works as in `Remove`.
-    AddTombstones {
-        tombstones: Vec<Tombstone>,
-        done: Sender<()>,
-    },
+    /// The sender gets a message once the removal is on disk, and is dropped if it fails.
+    Remove(Removal, Sender<()>),
     /// Starts logging the versions that are deleted by id, for the other nodes.
     LogTombstones(Arc<TombstoneLog>),
     Expire(Timestamp),
@@ -73,12 +58,9 @@ pub(crate) enum AdmitterInput {
 
 impl AdmitterInput {
     /// Sends a removal, and returns when it is on disk.
-    pub(crate) fn send_and_wait(
-        admitter: &Sender<Self>,
-        removal: impl FnOnce(Sender<()>) -> Self,
-    ) -> anyhow::Result<()> {
+    pub(crate) fn remove_and_wait(admitter: &Sender<Self>, removal: Removal) -> anyhow::Result<()> {
         let (done, is_done) = bounded(1);
-        let is_sent = admitter.send(removal(done)).is_ok();
+        let is_sent = admitter.send(Self::Remove(removal, done)).is_ok();
         anyhow::ensure!(is_sent && is_done.recv().is_ok(), "the store is not accepting writes");
         Ok(())
     }
@@ -148,17 +130,10 @@ impl AdmitterStage {
                 self.removals.backlog.expire_through(now);
                 self.expire();
             }
-            AdmitterInput::Remove { seqs, done } => {
-                self.removals.backlog.push_removal(Removal::Events(seqs), done);
-            }
-            AdmitterInput::AddTombstones { tombstones, done } => {
-                let removal = Removal::Tombstones(tombstones, clock::steady());
-                self.removals.backlog.push_removal(removal, done);
+            AdmitterInput::Remove(removal, done) => {
+                self.removals.backlog.push_removal(removal, done)
             }
             AdmitterInput::LogTombstones(log) => self.removals.log = Some(log),
-            AdmitterInput::WipeArchive { parts, done } => {
-                self.removals.backlog.push_removal(Removal::Archived(parts), done);
-            }
         }
     }
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, select};
 use zeolite_policy::Retention;
 use zeolite_proto::{EventId, Seq};
-use zeolite_store::{ArchivePart, Store};
+use zeolite_store::{ArchivePart, Removal, Store};
 
 use super::disk_pressure::{DiskEvictionBudget, DiskSpace, WriteCounters};
 use super::eviction::Evictor;
@@ -267,10 +267,7 @@ impl RetentionThread {
         list.maintain(&policy)?;
         for ids in mem::take(&mut list.gone).chunks(PURGE_BATCH_EVENTS) {
             let parts = ids.iter().copied().map(ArchivePart::Event).collect();
-            AdmitterInput::send_and_wait(&self.admitter, |done| AdmitterInput::WipeArchive {
-                parts,
-                done,
-            })?;
+            AdmitterInput::remove_and_wait(&self.admitter, Removal::Archived(parts))?;
         }
         self.metrics.problems.set(Condition::NonMemberQuotaFull, list.problem());
         self.metrics.stranger_bytes.set(list.quota.listed_bytes() as f64);
@@ -366,16 +363,11 @@ impl RetentionThread {
             watermark.raise(&slice)?;
             self.metrics.bytes_sent_to_eviction.fetch_add(slice.bytes, Ordering::Relaxed);
         }
-        let remove = || {
-            AdmitterInput::send_and_wait(&self.admitter, |done| match slice.cause {
-                Cause::Archive => {
-                    AdmitterInput::WipeArchive { parts: slice.archived.clone(), done }
-                }
-                Cause::Rule(_) | Cause::Size => {
-                    AdmitterInput::Remove { seqs: slice.removal_stack(), done }
-                }
-            })
+        let removal = match slice.cause {
+            Cause::Archive => Removal::Archived(slice.archived),
+            Cause::Rule(_) | Cause::Size => Removal::Events(slice.removal_stack()),
         };
+        let remove = || AdmitterInput::remove_and_wait(&self.admitter, removal);
         match self.budget().filter(|_| slice.cause == Cause::Size) {
             Some(budget) => budget.evict(slice.bytes, slice.watermark, remove)?,
             None => remove()?,
