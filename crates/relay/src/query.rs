@@ -102,26 +102,20 @@ impl QueryContext {
             eose_hint,
             budget: SliceBudget { events_max: SCAN_SLICE_EVENTS_MAX, time_max: SCAN_SLICE_MAX },
             frames: Vec::new(),
-            steps: StepCounter::default(),
+            steps: StepCounter(Counter::noop()),
         }
     }
 }
 
-/// Adds the steps of each read to a metric. The default value counts nothing.
-#[derive(Clone, Default)]
-pub(crate) struct StepCounter(Option<Counter>);
+/// Adds the steps of each read to a metric.
+#[derive(Clone)]
+pub(crate) struct StepCounter(pub(crate) Counter);
 
 impl StepCounter {
-    pub(crate) fn new(metrics: &Metrics) -> Self {
-        Self(Some(metrics.query_steps.clone()))
-    }
-
     /// `read` must not send its response, so that the steps are counted before the client has it.
     fn measure<T>(&self, read: impl FnOnce() -> T) -> T {
         let (result, work) = Work::measure(read);
-        if let Some(counter) = &self.0 {
-            counter.increment(work.read_steps());
-        }
+        self.0.increment(work.read_steps());
         result
     }
 }

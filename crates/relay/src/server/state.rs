@@ -114,7 +114,7 @@ impl AppState {
             policy: Arc::clone(&policy),
             store: store.clone(),
         });
-        let steps = StepCounter::new(metrics);
+        let steps = StepCounter(metrics.query_steps.clone());
         let queries =
             QueryContext { ephemerals, steps, ..QueryContext::new(&config.query, &store) };
         let non_member_quota =

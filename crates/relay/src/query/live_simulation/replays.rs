@@ -47,7 +47,7 @@ fn replay(kinds: &[u16], private_kinds: PrivateKinds, through: u64) -> (Seq, usi
         eose_hint: false,
         budget: SliceBudget::UNLIMITED,
         frames: Vec::new(),
-        steps: Default::default(),
+        steps: crate::query::StepCounter(metrics::Counter::noop()),
     };
     let mut job = Job::Replay(Replay { subscription, after: Seq(1), through: Seq(through) });
     let mut statuses = (0..3).map(|_| job.run(&mut context, Timestamp(0)));

@@ -131,7 +131,7 @@ impl<'r> Simulation<'r> {
             eose_hint: true,
             budget,
             frames: Vec::new(),
-            steps: Default::default(),
+            steps: crate::query::StepCounter(metrics::Counter::noop()),
         };
         let mut simulation = Self {
             store,

@@ -318,7 +318,7 @@ mod tests {
             eose_hint: false,
             budget,
             frames: Vec::new(),
-            steps: Default::default(),
+            steps: crate::query::StepCounter(metrics::Counter::noop()),
         };
         let is_unfinished =
             |_: &u32| matches!(job.run(&mut context, Timestamp(0)), JobStatus::More);
