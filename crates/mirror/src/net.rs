@@ -1,6 +1,5 @@
 //! The state machine's IO: sockets, the local store and saved sync state, driven by `worker`.
 
-mod connection;
 mod copy_counter;
 mod pool;
 mod public_private_split;
@@ -9,7 +8,6 @@ mod store;
 mod up_policy;
 mod worker;
 
-pub use connection::Connection;
 pub use pool::{HostShare, Pool};
 pub use records::{Records, RecordsCopy, note_removal};
 pub(crate) use store::READ_SLICE;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::io::{self, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::sleep;
-use zeolite_mirror::{Connection, Input};
+use zeolite_client::{Connection, Incoming};
 use zeolite_proto::FromRelay;
 use zeolite_testkit::ids_of;
 
@@ -64,8 +64,8 @@ fn receive(frames: Vec<u8>) -> (Vec<Vec<String>>, String) {
             let mut batch = Vec::new();
             for input in connection.next(true).await {
                 match input {
-                    Input::Received(FromRelay::Notice { text }) => batch.push(text.to_string()),
-                    Input::Disconnected { reason } => return (batches, reason),
+                    Incoming::Received(FromRelay::Notice { text }) => batch.push(text.to_string()),
+                    Incoming::Disconnected { reason } => return (batches, reason),
                     other => panic!("{other:?}"),
                 }
             }
@@ -211,7 +211,7 @@ fn low_latency_link_is_compressed_only_if_its_bandwidth_is_low() {
             }
         };
         let inputs = connection.next(true).await;
-        let [Input::Disconnected { reason }] = &inputs[..] else { panic!("{inputs:?}") };
+        let [Incoming::Disconnected { reason }] = &inputs[..] else { panic!("{inputs:?}") };
         assert!(reason.contains("little bandwidth"), "{reason}");
         connect(&mut connection).await.expect("it accepts");
         assert!(last_offer().starts_with("permessage-deflate"));

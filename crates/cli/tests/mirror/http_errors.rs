@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
-use zeolite_mirror::{Connection, Input};
+use zeolite_client::{Connection, Incoming};
 
 use crate::support::{BASE, Mirror, Relay, notes, publish};
 use crate::tcp_server::{
@@ -204,6 +204,6 @@ fn close_code_is_reported_although_writing_fails() {
         connection.send("x".repeat(8 << 20));
         connection.next(true).await
     });
-    let [Input::Disconnected { reason }] = &inputs[..] else { panic!("{inputs:?}") };
+    let [Incoming::Disconnected { reason }] = &inputs[..] else { panic!("{inputs:?}") };
     assert!(reason.contains("1009 big"), "{reason}");
 }

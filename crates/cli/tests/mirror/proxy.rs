@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use zeolite_mirror::{Connection, Proxy};
+use zeolite_client::{Connection, Proxy};
 use zeolite_testkit::{CommandOutput, TestDir, eventually};
 
 use crate::running_relay::Site;

@@ -8,7 +8,7 @@ use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use zeolite_mirror::{Connection, Connector, Input, RelayAddress, RelayLimits};
+use zeolite_client::{Connection, Connector, Incoming, RelayAddress, RelayLimits};
 use zeolite_testkit::PATIENCE;
 
 /// A server that runs a handler for each connection. Dropping it closes all connections.
@@ -123,8 +123,8 @@ pub(crate) fn connector(url: &str) -> Connector {
 pub(crate) async fn connect(connection: &mut Connection) -> Result<RelayLimits, String> {
     connection.reconnect(Duration::ZERO);
     match connection.next(true).await.pop() {
-        Some(Input::Connected { limits, .. }) => Ok(limits),
-        Some(Input::Disconnected { reason }) => Err(reason),
+        Some(Incoming::Connected { limits, .. }) => Ok(limits),
+        Some(Incoming::Disconnected { reason }) => Err(reason),
         other => panic!("{other:?}"),
     }
 }

@@ -9,7 +9,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
-use zeolite_mirror::{Connection, Connector, RelayAddress};
+use zeolite_client::{Connection, Connector, RelayAddress};
 use zeolite_testkit::{CommandOutput, PATIENCE, skips_without};
 
 use crate::running_relay::Site;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 use zeolite_client::{
-    Action, Client, Ending, NextStep, Refusal, Refused, RejectedRequest, Reply, Requester,
+    Action, Client, Connection, Ending, Incoming, NextStep, Refusal, Refused, RejectedRequest,
+    Reply, Requester,
 };
-use zeolite_mirror::{Connection, Input};
 use zeolite_proto::{Event, Filter, FromRelay, Timestamp};
 
 use crate::limits::{SYNC_REFUSALS_MAX, SYNC_RESEND_AFTER};
@@ -42,8 +42,8 @@ pub(super) async fn newest(
     connection.reconnect(Duration::ZERO);
     for input in connection.next(true).await {
         match input {
-            Input::Connected { limits, .. } => client.connect(limits),
-            Input::Disconnected { reason } => return Err(Failure::Temporary(reason)),
+            Incoming::Connected { limits, .. } => client.connect(limits),
+            Incoming::Disconnected { reason } => return Err(Failure::Temporary(reason)),
             _ => {}
         }
     }
@@ -182,8 +182,8 @@ impl Query<'_> {
         let mut reply = None;
         for input in inputs.unwrap_or_default() {
             match input {
-                Input::Disconnected { reason } => return Err(Failure::Temporary(reason)),
-                Input::Received(message) => reply = self.handle(message).or(reply),
+                Incoming::Disconnected { reason } => return Err(Failure::Temporary(reason)),
+                Incoming::Received(message) => reply = self.handle(message).or(reply),
                 _ => {}
             }
         }

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use zeolite_client::RelayLimits;
+use zeolite_client::{Incoming, RelayLimits};
 use zeolite_proto::{Event, EventId, Filter, FromRelay, Outcome, Timestamp};
 use zeolite_reconcile::{Edge, Initiator, Set};
 
@@ -65,6 +65,17 @@ pub enum Input {
     DeadlineReached,
     /// Stop immediately, without waiting for pending events.
     Stop,
+}
+
+impl From<Incoming> for Input {
+    fn from(incoming: Incoming) -> Self {
+        match incoming {
+            Incoming::Connected { wall, limits } => Self::Connected { wall, limits },
+            Incoming::Disconnected { reason } => Self::Disconnected { reason },
+            Incoming::Received(message) => Self::Received(message),
+            Incoming::Unreadable(why) => Self::Unreadable(why),
+        }
+    }
 }
 
 /// The most record bytes in the result of a query. With more, it fails as too large.

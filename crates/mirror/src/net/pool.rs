@@ -7,9 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use zeolite_client::{Connector, Hosts, SharedConnections};
+use zeolite_client::{Connection, Connector, Hosts, SharedConnections};
 
-use super::connection::Connection;
 use crate::machine::Claims;
 use crate::settings::Budget;
 
@@ -117,7 +116,7 @@ impl Pool {
     /// Subscription ids must be alphanumeric, and the JSON must have no whitespace between tokens.
     /// Call [`Connection::reconnect`] to connect.
     pub fn connection(&self, connector: Connector) -> Connection {
-        Connection::from_client(self.0.connections.join(connector.with_hosts(&self.0.hosts), ""))
+        self.0.connections.join(connector.with_hosts(&self.0.hosts), "")
     }
 
     pub(crate) fn counts_copies(&self) -> bool {

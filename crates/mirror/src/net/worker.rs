@@ -17,10 +17,9 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
-use zeolite_client::{Connector, IncomingBatch, clock_origin};
+use zeolite_client::{Connection, Connector, IncomingBatch, clock_origin};
 use zeolite_proto::{Event, EventId, Filter};
 
-use super::connection::{Connection, input};
 use super::copy_counter::CopyRecorder;
 use super::pool::Pool;
 use super::records::SyncStatePersister;
@@ -161,7 +160,7 @@ impl<S: LocalStore> WorkerSetup<S> {
         let connect = |connector, signer: Option<&LoginSigner>| match &self.pool {
             Some(pool) => {
                 let login = signer.map(signer_pubkey).unwrap_or_default();
-                Connection::from_client(pool.connections().join(connector, &login))
+                pool.connections().join(connector, &login)
             }
             None => Connection::new(connector, true),
         };
@@ -366,7 +365,7 @@ impl<S: LocalStore> Worker<S> {
         if batch.has_auth_hint() {
             self.machine.handle_auth_hint(side);
         }
-        batch.inputs.into_iter().for_each(|incoming| self.handle(side, input(incoming)));
+        batch.inputs.into_iter().for_each(|incoming| self.handle(side, incoming.into()));
     }
 
     fn handle(&mut self, side: Side, input: Input) {
