@@ -50,8 +50,8 @@ pub use machine::{
 };
 pub use mirror::Mirror;
 pub use net::{
-    HostShare, LocalSet, LocalStore, LoginSigner, Pool, Records, RecordsCopy, Target, note_removal,
-    stored_set, visible_set,
+    HostShare, LocalSet, LocalStore, LoginSigner, Pool, Records, RecordsCopy, Target, stored_set,
+    visible_set,
 };
 pub use settings::{AuthAt, Budget, Direction, Inboxes, Mode, RestoreAnyway, Settings};
 pub use zeolite_client::{

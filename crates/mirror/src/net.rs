@@ -9,7 +9,7 @@ mod up_policy;
 mod worker;
 
 pub use pool::{HostShare, Pool};
-pub use records::{Records, RecordsCopy, note_removal};
+pub use records::{Records, RecordsCopy};
 pub(crate) use store::READ_SLICE;
 pub use store::{LocalSet, LocalStore, stored_set, visible_set};
 pub use worker::{LoginSigner, Target};

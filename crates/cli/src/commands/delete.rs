@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use zeolite_mirror::note_removal;
-use zeolite_store::{ArchivePart, Removal};
+use zeolite_store::{ArchivePart, Removal, note_removal};
 
 use super::search::SearchMatcher;
 use super::store::{EventCursor, open_to_read, open_to_write};

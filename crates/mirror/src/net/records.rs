@@ -19,7 +19,6 @@ use zeolite_proto::Seq;
 use zeolite_store::{ReadError, Store, create_private_dir, create_private_file};
 
 pub(super) use self::keeper::SyncStatePersister;
-pub use self::removals::note_removal;
 use crate::machine::Record;
 
 const DIR: &str = "mirrors";

@@ -7,18 +7,11 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use zeolite_proto::Timestamp;
 use zeolite_store::inherit_owner;
 
 use crate::machine::Span;
 
 const FILE: &str = "removed";
-
-/// Records the timestamps of removed events, so that the store's mirrors fetch them again. Call it
-/// before the removal, and again afterwards if a mirror may be running.
-pub fn note_removal(store_dir: &Path, times: &[Timestamp]) -> io::Result<()> {
-    zeolite_store::note_removal(store_dir, times)
-}
 
 pub(super) fn exists(dir: &Path) -> bool {
     dir.join(FILE).exists()
@@ -70,6 +63,8 @@ fn parse(text: &[u8]) -> Vec<Span> {
 #[cfg(test)]
 mod tests {
     use rand::RngExt;
+    use zeolite_proto::Timestamp;
+    use zeolite_store::note_removal;
     use zeolite_testkit::for_seeds;
 
     use super::*;
