@@ -131,12 +131,6 @@ pub struct Machine {
 impl UnwindSafe for Machine {}
 impl RefUnwindSafe for Machine {}
 
-impl Default for Machine {
-    fn default() -> Self {
-        Self::new(Settings::default(), 0)
-    }
-}
-
 impl Machine {
     /// A mirror between an upstream and a store. `seed` sets the jitter, so that mirrors do not retry in step.
     pub fn new(mut settings: Settings, seed: u32) -> Self {

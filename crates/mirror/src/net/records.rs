@@ -220,11 +220,7 @@ impl RecordsCopy {
     }
 
     /// Writes the sync state. Call it after copying the events, so the journal has all removals.
-    pub fn write(self, store_dir: &Path) -> io::Result<()> {
-        self.write_with(store_dir, |journal| fs::File::open(journal))
-    }
-
-    /// Like [`Self::write`], but lets the caller `open` the original journal, as another user.
+    /// The caller's `open` opens the original journal, possibly as another user.
     pub fn write_with(
         self,
         store_dir: &Path,
