@@ -153,10 +153,7 @@ impl Collector {
             }
             None => return Err(LocalFailure::NoStore),
         };
-        let own_urls = match &run.target {
-            Target::Store(store) => store.own_urls(),
-            _ => Vec::new(),
-        };
+        let own_urls = run.target.store().map(|store| store.own_urls()).unwrap_or_default();
         let lists = own.clone().map(|own| ListReader::new(own, &settings, own_urls));
         let context = own.clone().filter(|_| settings.context).map(ContextReader::new);
         let wall = UNIX_EPOCH.elapsed().unwrap_or_default();

@@ -66,10 +66,7 @@ impl<S: LocalStore> Mirror<S> {
 
     fn into_setup(self, pool: Option<Pool>) -> WorkerSetup<S> {
         let Self { upstream, target, settings, signer, progress } = self;
-        let target = match target {
-            Target::Store(store) => Target::Store(Arc::new(store)),
-            Target::Relay(connector) => Target::Relay(connector),
-        };
+        let target = target.map_store(Arc::new);
         WorkerSetup { upstream, target, settings, signer, progress, pool, session: None }
     }
 }
@@ -82,11 +79,7 @@ struct CatchUpWatch<S> {
 
 impl<S: LocalStore> CatchUpWatch<S> {
     fn new(run: &WorkerSetup<S>) -> Self {
-        let store = match &run.target {
-            Target::Store(store) => Some(Arc::clone(store)),
-            _ => None,
-        };
-        Self { store, progress: run.progress.subscribe() }
+        Self { store: run.target.store().cloned(), progress: run.progress.subscribe() }
     }
 
     async fn watch_while(mut self, running: impl Future<Output = Summary>) -> Summary {

@@ -206,15 +206,11 @@ impl<S: LocalStore> Sessions<S> {
             claims: is_confirming.then(|| Arc::clone(&self.confirm_claims)),
             delivery: (job.1 == Task::Restore).then(|| Arc::clone(&delivery)),
             selection: selected,
-            on_caught_up: Box::new(move |update| _ = caught_up.send((id.clone(), update))),
+            on_caught_up: Arc::new(move |update| _ = caught_up.send((id.clone(), update))),
         };
-        let target = match &self.target {
-            Target::Store(store) => {
-                let own = store.for_upstream(&address, settings.trust).map(Arc::new);
-                Target::Store(own.unwrap_or_else(|| Arc::clone(store)))
-            }
-            Target::Relay(connector) => Target::Relay(connector.clone()),
-        };
+        let target = self.target.clone().map_store(|store| {
+            store.for_upstream(&address, settings.trust).map_or(store, Arc::new)
+        });
         let (sender, progress) = watch::channel(Progress::default());
         let run = WorkerSetup {
             upstream: connector.clone(),
@@ -332,14 +328,11 @@ fn side_session<S>(run: &WorkerSetup<S>) -> WorkerSetup<S> {
         copy_recorder: None,
         delivery: None,
         claims: Some(Arc::new(Claims::new(CONFIRMING_BYTES_MAX))),
-        on_caught_up: Box::new(|_| {}),
+        on_caught_up: Arc::new(|_| {}),
     });
     WorkerSetup {
         upstream: run.upstream.clone(),
-        target: match &run.target {
-            Target::Store(store) => Target::Store(Arc::clone(store)),
-            Target::Relay(connector) => Target::Relay(connector.clone()),
-        },
+        target: run.target.clone(),
         settings: Settings { once: true, ..run.settings.clone() },
         signer: run.signer.clone(),
         progress: watch::Sender::new(Progress::default()),

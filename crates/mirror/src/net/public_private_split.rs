@@ -21,8 +21,7 @@ use self::filters::{FilterSplitter, Lane};
 use self::report::{LaneState, MergedReport};
 use super::store::LocalStore;
 use super::worker::{
-    CaughtUp, LaneOptions, SessionOptions, Target, WorkerResult, WorkerSetup, next_selection,
-    signer_pubkey,
+    CaughtUp, LaneOptions, SessionOptions, WorkerResult, WorkerSetup, next_selection, signer_pubkey,
 };
 use crate::machine::{Progress, RecentIds, Selection};
 use crate::settings::Direction;
@@ -41,9 +40,8 @@ impl<S: LocalStore> WorkerSetup<S> {
 
     /// Returns `None` if the store would not publish any authenticated download.
     fn splitter(&self) -> Option<FilterSplitter> {
-        let (Target::Store(store), Some(signer)) = (&self.target, &self.signer) else {
-            return None;
-        };
+        let store = self.target.store()?;
+        let signer = self.signer.as_ref()?;
         let key = PubKey::from_hex(&signer_pubkey(signer)).ok();
         let splitter = FilterSplitter { private_kinds: store.authenticated_kinds()?, key };
         let has_people = self.session.as_ref().is_some_and(|session| session.selection.is_some());
@@ -140,23 +138,13 @@ impl<S: LocalStore> WorkerSetup<S> {
             settings.filters.clone_from(&selected.borrow().1.stored);
         }
         let session = self.session.as_ref().map(|session| SessionOptions {
-            is_listed: session.is_listed,
-            is_essential: session.is_essential,
             selection: session.selection.is_some().then_some(selected),
-            sync_state_name: session.sync_state_name.clone(),
-            saves_sync_state: session.saves_sync_state,
-            copy_recorder: session.copy_recorder.clone(),
-            delivery: session.delivery.clone(),
-            claims: session.claims.clone(),
-            on_caught_up: Box::new(move |news| _ = updates.send(Update::CaughtUp(lane, news))),
+            on_caught_up: Arc::new(move |news| _ = updates.send(Update::CaughtUp(lane, news))),
+            ..session.clone()
         });
-        let target = match &self.target {
-            Target::Store(store) => Target::Store(Arc::clone(store)),
-            Target::Relay(connector) => Target::Relay(connector.clone()),
-        };
         Self {
             upstream: self.upstream.clone(),
-            target,
+            target: self.target.clone(),
             settings,
             signer: self.signer.clone().filter(|_| lane != Lane::Public),
             progress: watch::Sender::new(Progress::default()),

@@ -42,11 +42,25 @@ const RESULT_BATCH_MAX: usize = 64;
 pub type LoginSigner = Arc<dyn Fn(&str, &str) -> (EventId, String) + Send + Sync>;
 
 /// The local side of a mirror, which is kept in sync with the upstream.
+#[derive(Clone)]
 pub enum Target<S> {
     /// A store that implements [`LocalStore`].
     Store(S),
     /// A second relay.
     Relay(Connector),
+}
+
+impl<S> Target<S> {
+    pub(crate) fn store(&self) -> Option<&S> {
+        if let Self::Store(store) = self { Some(store) } else { None }
+    }
+
+    pub(crate) fn map_store<T>(self, map: impl FnOnce(S) -> T) -> Target<T> {
+        match self {
+            Self::Store(store) => Target::Store(map(store)),
+            Self::Relay(connector) => Target::Relay(connector),
+        }
+    }
 }
 
 /// Everything needed to start a worker.
@@ -61,6 +75,7 @@ pub(crate) struct WorkerSetup<S> {
 }
 
 /// Options for a worker that runs as one of a collector's sync sessions.
+#[derive(Clone)]
 pub(crate) struct SessionOptions {
     /// Whether the upstream was discovered in a relay list, rather than configured.
     pub is_listed: bool,
@@ -78,7 +93,7 @@ pub(crate) struct SessionOptions {
     /// Overrides the pool's deduplication table, if other sessions' downloads must not count.
     pub claims: Option<Arc<Claims>>,
     /// Called whenever a live session finishes a catch-up.
-    pub on_caught_up: Box<dyn Fn(CaughtUp) + Send + Sync>,
+    pub on_caught_up: Arc<dyn Fn(CaughtUp) + Send + Sync>,
 }
 
 /// Options for a worker that runs one lane of an authenticated mirror.
@@ -136,10 +151,7 @@ impl<S: LocalStore> WorkerSetup<S> {
     /// Wraps the target store in an adapter.
     pub(crate) fn with_store<V>(self, view: impl FnOnce(Arc<S>) -> V) -> WorkerSetup<V> {
         let Self { upstream, target, settings, signer, progress, pool, session } = self;
-        let target = match target {
-            Target::Store(store) => Target::Store(Arc::new(view(store))),
-            Target::Relay(connector) => Target::Relay(connector),
-        };
+        let target = target.map_store(|store| Arc::new(view(store)));
         WorkerSetup { upstream, target, settings, signer, progress, pool, session }
     }
 
