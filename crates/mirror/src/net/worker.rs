@@ -263,6 +263,7 @@ impl<S: LocalStore> WorkerSetup<S> {
                 return WorkerResult { summary, has_answered };
             }
             let wants_messages = worker.machine.wants_messages(Side::From);
+            let deadline = worker.machine.deadline();
             tokio::select! {
                 biased;
                 () = stop.cancelled(), if !is_stopping => {
@@ -276,7 +277,7 @@ impl<S: LocalStore> WorkerSetup<S> {
                         worker.handle(Side::From, answer);
                     }
                 }
-                () = sleep_until_deadline(worker.machine.deadline().map(|at| worker.start + at)) => {
+                () = sleep_until(worker.start + deadline.unwrap_or_default()), if deadline.is_some() => {
                     worker.handle(Side::From, Input::DeadlineReached);
                 }
                 _ = every_second.tick() => {
@@ -285,7 +286,7 @@ impl<S: LocalStore> WorkerSetup<S> {
                     worker.publish_progress(true);
                 }
                 () = next_selection(&mut worker.session) => worker.apply_selection(),
-                verdicts = next_verdicts(&mut worker.up_policy) => {
+                Some(verdicts) = async { Some(worker.up_policy.as_mut()?.next().await) } => {
                     verdicts.into_iter().for_each(|verdict| worker.apply_verdict(verdict));
                 }
                 Some(mut events) = followed.recv(), if worker.machine.wants_local_events() => {
@@ -295,7 +296,9 @@ impl<S: LocalStore> WorkerSetup<S> {
                     let inputs = events.into_iter().map(Input::LocalLive);
                     inputs.for_each(|input| worker.handle(Side::From, input));
                 }
-                batch = next_batch(&mut worker.relay) => worker.handle_batch(Side::Into, batch),
+                Some(batch) = async { Some(worker.relay.as_mut()?.next_batch(true).await) } => {
+                    worker.handle_batch(Side::Into, batch);
+                }
                 batch = worker.upstream.next_batch(wants_messages) => {
                     worker.handle_batch(Side::From, batch);
                 }
@@ -310,20 +313,6 @@ pub(crate) fn signer_pubkey(signer: &LoginSigner) -> String {
     login["pubkey"].as_str().unwrap_or_default().to_owned()
 }
 
-async fn next_batch(relay: &mut Option<Connection>) -> IncomingBatch {
-    match relay {
-        Some(relay) => relay.next_batch(true).await,
-        None => std::future::pending().await,
-    }
-}
-
-async fn next_verdicts(up_policy: &mut Option<UpPolicy>) -> Vec<Verdict> {
-    match up_policy {
-        Some(up_policy) => up_policy.next().await,
-        None => std::future::pending().await,
-    }
-}
-
 pub(super) async fn next_selection(session: &mut Option<SessionOptions>) {
     if let Some(SessionOptions { selection: Some(selection), .. }) = session
         && selection.changed().await.is_ok()
@@ -331,13 +320,6 @@ pub(super) async fn next_selection(session: &mut Option<SessionOptions>) {
         return;
     }
     std::future::pending().await
-}
-
-async fn sleep_until_deadline(deadline: Option<Instant>) {
-    match deadline {
-        Some(deadline) => sleep_until(deadline).await,
-        None => std::future::pending().await,
-    }
 }
 
 impl<S: LocalStore> Worker<S> {
