@@ -162,10 +162,6 @@ impl Client {
         }
     }
 
-    pub(crate) fn with_retry_timeouts(self, retry_timeouts: RetryTimeouts) -> Self {
-        Self { retry_timeouts, ..self }
-    }
-
     /// Whether the relay has responded successfully to any message, on any connection.
     pub(crate) fn has_responded(&self) -> bool {
         self.largest_accepted_bytes > 0

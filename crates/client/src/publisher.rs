@@ -65,15 +65,9 @@ impl Publisher {
         upload.share_throttle(&connector.address);
         let mut connection = Connection::new(connector, true);
         connection.reconnect(Duration::ZERO);
-        Self {
-            connection,
-            client: Client::new(RESPONSE_TIMEOUT, false, JITTER)
-                .with_retry_timeouts(RETRY_TIMEOUTS),
-            upload,
-            start: clock_origin(),
-            has_connected: false,
-            policy,
-        }
+        let mut client = Client::new(RESPONSE_TIMEOUT, false, JITTER);
+        client.retry_timeouts = RETRY_TIMEOUTS;
+        Self { connection, client, upload, start: clock_origin(), has_connected: false, policy }
     }
 
     /// Queues an event, unless it is already pending. Check [`Self::has_room`] first.
@@ -184,7 +178,7 @@ impl Publisher {
     }
 
     fn drain_outcomes(&mut self, updates: &mut Vec<Published>) {
-        while let Some(event) = self.upload.poll() {
+        while let Some((event, _)) = self.upload.poll_with_event() {
             let UploadEvent::Done { id, outcome, .. } = event else { continue };
             updates.push(Published::Done { id, outcome });
         }

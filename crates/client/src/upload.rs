@@ -212,11 +212,8 @@ impl Upload {
         Self { ignores_age_cutoffs, ..self }
     }
 
-    pub fn poll(&mut self) -> Option<UploadEvent> {
-        self.poll_with_event().map(|(update, _)| update)
-    }
-
-    /// Like [`Self::poll`]. An [`UploadEvent::Done`] comes with its event, if that was ready to be sent.
+    /// Takes the next update. An [`UploadEvent::Done`] comes with its event, if that was ready to
+    /// be sent.
     pub fn poll_with_event(&mut self) -> Option<(UploadEvent, Option<Event>)> {
         self.updates.pop_front()
     }

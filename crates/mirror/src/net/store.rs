@@ -197,10 +197,6 @@ impl<S: LocalStore> StoreWorker<S> {
         Self { pool, copy_recorder, ..self }
     }
 
-    pub(super) fn records(&self) -> Option<Records> {
-        self.store.records()
-    }
-
     pub(super) fn execute(&mut self, effect: Effect, is_backfilling: bool) {
         match effect {
             Effect::Ingest(events) => {
@@ -254,7 +250,7 @@ impl<S: LocalStore> StoreWorker<S> {
     /// and for plain time ranges, which need no in-memory set.
     fn set_bytes_max(&self, filter: &Filter) -> usize {
         let is_broad = filter.kinds.is_some() && filter.authors.is_none() && filter.tags.is_empty();
-        let records = if is_broad && self.pool.is_some() { self.records() } else { None };
+        let records = if is_broad && self.pool.is_some() { self.store.records() } else { None };
         let events = records.map_or(0, |records| records.store().last_seq().0);
         events.min(SET_ITEMS_MAX as u64) as usize * SET_ITEM_BYTES
     }

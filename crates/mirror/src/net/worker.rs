@@ -341,7 +341,7 @@ impl<S: LocalStore> Worker<S> {
 
     async fn persist_sync_state(&mut self) {
         if let (Some(persister), Some(worker)) = (&mut self.persister, &self.store)
-            && let Some(records) = worker.records()
+            && let Some(records) = worker.store.records()
         {
             persister.check_policy_state(|| worker.store.policy_state(), &mut self.machine);
             persister.save_if_due(records, &mut self.machine).await;

@@ -37,7 +37,7 @@ impl<'a> Outbound<'a> {
             "CLOSE" | "NEG-CLOSE" => Verb::Close,
             // `"id":"` cannot match inside a JSON string, where its quotes would be escaped.
             "EVENT" => {
-                return event_id(rest.split_once(r#""id":""#)?.1.get(..64)?).map(Self::Event);
+                return rest.split_once(r#""id":""#)?.1.get(..64)?.parse().ok().map(Self::Event);
             }
             "AUTH" => return Self::parse_auth(rest.strip_suffix(']')?),
             _ => return None,
@@ -50,12 +50,8 @@ impl<'a> Outbound<'a> {
         let event: Value = serde_json::from_str(json).ok()?;
         let tag = event["tags"].as_array()?.iter().find(|tag| tag[0] == "challenge")?;
         let challenge = tag[1].as_str()?.to_owned();
-        Some(Self::Auth { id: event_id(event["id"].as_str()?)?, challenge })
+        Some(Self::Auth { id: event["id"].as_str()?.parse().ok()?, challenge })
     }
-}
-
-fn event_id(hex: &str) -> Option<EventId> {
-    hex.parse().ok()
 }
 
 /// Prefixes a message's subscription id with the channel id. Channel 0 has no prefix, which avoids

@@ -1,7 +1,7 @@
 //! Operations that involve several of a peer's components.
 
 use zeolite_client::Refused;
-use zeolite_proto::{Event, Filter, Timestamp};
+use zeolite_proto::{Filter, Timestamp};
 
 use super::Peer;
 use crate::machine::plan::strategy::Strategy;
@@ -61,11 +61,6 @@ impl Peer {
         let chunk = &window.chunk.filter;
         !self.rejects_ids_only
             || (self.lookup.select_chunk(chunk) && self.download.select_chunk(chunk))
-    }
-
-    /// Sends an ephemeral event without queueing it. Returns false if it was dropped.
-    pub(in crate::machine) fn send_ephemeral(&mut self, event: &Event) -> bool {
-        self.upload.send_ephemeral(event, &mut self.client)
     }
 
     /// The number of queued downloads, and of the catch-up's pending uploads.

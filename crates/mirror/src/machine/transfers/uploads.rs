@@ -115,7 +115,9 @@ impl Transfers {
             return true;
         }
         if event.kind().is_ephemeral() {
-            if !self.ledger.has(&id, Mark::Ephemeral) && peer.send_ephemeral(&event) {
+            if !self.ledger.has(&id, Mark::Ephemeral)
+                && peer.upload.send_ephemeral(&event, &mut peer.client)
+            {
                 self.ledger.mark(&id, Mark::Ephemeral);
             }
             return true;
