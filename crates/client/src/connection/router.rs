@@ -35,8 +35,9 @@ use crate::refusal::{denies_negentropy, is_subscription_limit_error};
 pub(super) type ChannelId = u64;
 
 /// Whether a channel is willing to share its socket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Sharing {
+    #[default]
     Shared,
     Exclusive,
 }

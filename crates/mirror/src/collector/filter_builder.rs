@@ -116,7 +116,7 @@ fn merge_smallest(batches: &mut Vec<Vec<PubKey>>) {
 }
 
 /// Builds filters from (topic, person) pairs.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct FilterBuilder {
     /// The configured filters, which narrow what is collected.
     templates: Vec<Filter>,

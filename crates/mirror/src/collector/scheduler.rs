@@ -82,6 +82,7 @@ pub(super) enum SessionScope {
     Restore(Vec<Filter>),
 }
 
+#[derive(Default)]
 pub(super) struct Scheduler {
     settings: Settings,
     filter_builder: FilterBuilder,
@@ -128,25 +129,9 @@ impl Scheduler {
             filter_builder: FilterBuilder::new(&settings, login),
             settings,
             seed,
-            budget: SessionBudget::default(),
-            lists: Lists::default(),
-            sources: BTreeMap::new(),
-            people_stats: PeopleStats::default(),
-            upstreams: BTreeMap::new(),
-            last_upstream_number: 0,
             saved_state,
-            has_unsaved_state: false,
-            looked_up: HashSet::new(),
-            looking_up: HashMap::new(),
             needs_plan: true,
-            planned_at: Duration::ZERO,
-            totals: Collection::default(),
-            restores: restores::RestoreState::default(),
-            context: context::ContextSearch::default(),
-            counts: Counts::default(),
-            last_response_at: None,
-            has_caught_up: false,
-            local_failure: None,
+            ..Self::default()
         }
     }
 

@@ -20,8 +20,9 @@ const KEY_ADVICE: &str = "if the destination is your own replica, add --private 
     that the key can read";
 
 /// The kinds that a mirror does not pass on.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) enum HeldKinds {
+    #[default]
     None,
     Confidential,
     Listed(BTreeSet<Kind>),

@@ -39,6 +39,7 @@ pub(super) struct QueueResult {
     pub is_truncated: bool,
 }
 
+#[derive(Default)]
 pub(super) struct Transfers {
     pub scope: Scope,
     pub direction: Direction,
@@ -80,24 +81,13 @@ impl Transfers {
             scope,
             direction: settings.dir,
             has_store: true,
-            held_kinds: HeldKinds::None,
-            horizon: None,
             is_dry_run: settings.dry_run,
             is_live_only: settings.live_only,
             inbox_events_max,
             inbox: IngestQueue::new(inbox_events_max),
             ledger: Ledger::large(),
             read_back: ReadBack::new(REJECTED_IDS_MAX),
-            counts: Counts::default(),
-            tracks_presence: false,
-            auth_rejections: None,
-            postponed: None,
-            has_invalid: false,
-            local_failures: 0,
-            local_failure_reason: None,
-            claimant: None,
-            settled: 0,
-            delivery: None,
+            ..Self::default()
         }
     }
 

@@ -55,7 +55,7 @@ impl Subscription {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ChannelState {
     pub id: ChannelId,
     pub sharing: Sharing,
@@ -76,18 +76,7 @@ pub(super) struct ChannelState {
 
 impl ChannelState {
     pub(super) fn new(id: ChannelId, sharing: Sharing) -> Self {
-        Self {
-            id,
-            sharing,
-            detached: None,
-            last_sequence: 0,
-            subscriptions: Vec::new(),
-            unacked_ids: HashSet::new(),
-            has_unacked_overflow: false,
-            has_relay_activity: true,
-            received: IncomingBatch::default(),
-            queued_bytes: 0,
-        }
+        Self { id, sharing, has_relay_activity: true, ..Self::default() }
     }
 
     pub(super) fn is_active(&self) -> bool {

@@ -55,7 +55,7 @@ struct Claim {
     is_received: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Table {
     claims: HashMap<EventId, Claim>,
     /// When each claimant's upstream has last delivered an event.
@@ -92,7 +92,7 @@ impl Table {
 }
 
 /// A pool's shared claim table, and its memory budget for events in flight.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Claims {
     table: Mutex<Table>,
     bytes_max: AtomicUsize,
@@ -103,18 +103,8 @@ pub(crate) struct Claims {
 
 impl Claims {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        let table = Table {
-            claims: HashMap::new(),
-            delivered_at: HashMap::new(),
-            settled: RecentIds::new(SETTLED_IDS_MAX),
-            last_owner: 0,
-        };
-        Self {
-            table: Mutex::new(table),
-            bytes_max: AtomicUsize::new(bytes_max),
-            claimants: AtomicUsize::new(0),
-            busy: AtomicUsize::new(0),
-        }
+        let table = Table { settled: RecentIds::new(SETTLED_IDS_MAX), ..Table::default() };
+        Self { table: Mutex::new(table), bytes_max: AtomicUsize::new(bytes_max), ..Self::default() }
     }
 
     pub(crate) fn set_bytes_max(&self, bytes_max: usize) {
