@@ -223,7 +223,8 @@ impl DedicatedSocket {
     }
 }
 
-fn wall_clock() -> Timestamp {
+/// The current Unix time.
+pub fn wall_clock() -> Timestamp {
     Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs())
 }
 

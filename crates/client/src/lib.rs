@@ -35,7 +35,7 @@ pub mod wire;
 
 pub use address::{AddressError, RelayAddress};
 pub use client::{Action, Client, Complaint, Ending, Reply, RequestId, Requester};
-pub use connection::{Connection, SharedConnections};
+pub use connection::{Connection, SharedConnections, wall_clock};
 pub use connector::{
     ConnectionError, ConnectionHints, Connector, DialFailure, Environment, Reach, Traffic,
 };

@@ -3,10 +3,9 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use sha2::{Digest, Sha256};
-use zeolite_client::{Proxy, RelayAddress};
+use zeolite_client::{Proxy, RelayAddress, wall_clock};
 use zeolite_proto::limits::CREATED_AT_MAX;
 use zeolite_proto::{Filter, Kind, PubKey, Timestamp};
 use zeolite_settings::*;
@@ -304,7 +303,7 @@ const TIME_FORMATS: &str =
     "seconds since 1970, a date such as 2026-01-31, or an age such as 12h or 30d";
 
 fn time() -> Form<u64> {
-    from_reader(TIME_FORMATS, |text| match read_time(text, now())? {
+    from_reader(TIME_FORMATS, |text| match read_time(text, wall_clock())? {
         time if time <= CREATED_AT_MAX => Ok(time),
         _ => Err(read::ValueError::new("that is later than any event can be dated")),
     })
@@ -312,11 +311,7 @@ fn time() -> Form<u64> {
 
 /// Like [`time`], but clamps values beyond the maximum timestamp instead of rejecting them.
 fn end_time() -> Form<u64> {
-    from_reader(TIME_FORMATS, |text| Ok(read_time(text, now())?.min(CREATED_AT_MAX)))
-}
-
-fn now() -> Timestamp {
-    Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs()))
+    from_reader(TIME_FORMATS, |text| Ok(read_time(text, wall_clock())?.min(CREATED_AT_MAX)))
 }
 
 /// Accepts `90m` as minutes. Confusing it with months is harmless, as a mirror removes nothing.

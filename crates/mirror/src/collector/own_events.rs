@@ -7,10 +7,10 @@ pub(super) mod withdrawn;
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use tokio::task::spawn_blocking;
-use zeolite_proto::{EventId, EventRef, Filter, PubKey, Seq, Timestamp};
+use zeolite_client::wall_clock;
+use zeolite_proto::{EventId, EventRef, Filter, PubKey, Seq};
 use zeolite_reconcile::{SetItem, SortedSet};
 use zeolite_store::{ReadError, Scan, SliceBudget, Store};
 
@@ -177,7 +177,7 @@ impl OwnEvents {
         mut found: impl FnMut(Seq, EventRef<'_>),
     ) -> Result<(), ReadError> {
         let mut scan = Scan::of_everything(&self.store, filters);
-        scan.slice(now(), SliceBudget::UNLIMITED, &mut |seq, event| {
+        scan.slice(wall_clock(), SliceBudget::UNLIMITED, &mut |seq, event| {
             found(seq, event);
             true
         })?;
@@ -192,7 +192,7 @@ impl OwnEvents {
     ) -> Result<Option<T>, ReadError> {
         let mut found = None;
         let mut scan = Scan::of_everything(&self.store, filters);
-        scan.slice(now(), SliceBudget::UNLIMITED, &mut |_, event| {
+        scan.slice(wall_clock(), SliceBudget::UNLIMITED, &mut |_, event| {
             found = find(event);
             found.is_none()
         })?;
@@ -207,10 +207,6 @@ impl OwnEvents {
         let own = Arc::clone(self);
         Ok(spawn_blocking(move || reading(&own)).await??)
     }
-}
-
-fn now() -> Timestamp {
-    Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs())
 }
 
 #[cfg(test)]

@@ -11,14 +11,14 @@
 use std::collections::{HashMap, VecDeque};
 use std::mem;
 use std::thread::{self, JoinHandle};
-use std::time::UNIX_EPOCH;
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use serde::Deserialize;
 use tokio::sync::mpsc;
+use zeolite_client::wall_clock;
 use zeolite_plugin::{Decision, PluginVerdict, Runner, push_stored_question};
 use zeolite_policy::{FailMode, Rules};
-use zeolite_proto::{EventId, FromRelay, Timestamp};
+use zeolite_proto::{EventId, FromRelay};
 
 use crate::machine::Input;
 use crate::settings::Settings;
@@ -134,7 +134,7 @@ impl UpPolicy {
     }
 
     fn submit_waiting(&mut self) {
-        let wall = Timestamp(UNIX_EPOCH.elapsed().unwrap_or_default().as_secs());
+        let wall = wall_clock();
         while self.in_flight.len() < IN_FLIGHT_MAX
             && let Some(event) = self.waiting.pop_front()
         {
