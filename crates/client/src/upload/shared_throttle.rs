@@ -6,9 +6,10 @@
 //! upload polls.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 use zeolite_proto::relay_url_without_query;
 
@@ -97,7 +98,7 @@ impl SharedThrottle {
     pub(super) fn of(address: &RelayAddress) -> Self {
         static RELAYS: LazyLock<Mutex<HashMap<String, Weak<Mutex<Relay>>>>> =
             LazyLock::new(Mutex::default);
-        let mut relays = lock(&RELAYS);
+        let mut relays = RELAYS.lock();
         relays.retain(|_, relay| relay.strong_count() > 0);
         let entry =
             relays.entry(relay_url_without_query(address.url()).unwrap_or_default()).or_default();
@@ -107,7 +108,7 @@ impl SharedThrottle {
     }
 
     fn join(relay: Arc<Mutex<Relay>>) -> Self {
-        let mut shared = lock(&relay);
+        let mut shared = relay.lock();
         shared.last_id += 1;
         let id = shared.last_id;
         shared.members.insert(id, Member::default());
@@ -117,7 +118,7 @@ impl SharedThrottle {
 
     /// Reserves slots for the ready events, and returns how many events the upload may have in flight.
     pub(super) fn reserve(&mut self, load: Load, now: Duration) -> usize {
-        let mut relay = lock(&self.relay);
+        let mut relay = self.relay.lock();
         let others = relay.slots_of_others(self.id, now);
         if load.in_flight == 0 {
             self.slow_start.on_idle(now);
@@ -144,7 +145,7 @@ impl SharedThrottle {
 
     /// Frees the slots that the upload is not using. The relay's burst ends when no upload has pending events.
     pub(super) fn release(&mut self, load: Load) {
-        let mut relay = lock(&self.relay);
+        let mut relay = self.relay.lock();
         let member = relay.member(self.id);
         let has_drained = load.pending == 0 && member.load.pending > 0;
         member.load = load;
@@ -159,12 +160,12 @@ impl SharedThrottle {
 
     pub(super) fn on_response(&mut self, sent_at: Duration, now: Duration) {
         self.slow_start.on_response(sent_at, now);
-        lock(&self.relay).throttle.on_response(sent_at, now);
+        self.relay.lock().throttle.on_response(sent_at, now);
     }
 
     pub(super) fn on_invalid(&mut self, sent_at: Duration, now: Duration) {
         self.slow_start.on_invalid(sent_at, now);
-        lock(&self.relay).throttle.on_invalid(sent_at, now);
+        self.relay.lock().throttle.on_invalid(sent_at, now);
     }
 
     /// Pauses all uploads to the relay. Returns for how long it has accepted nothing.
@@ -174,24 +175,24 @@ impl SharedThrottle {
         now: Duration,
         retry_delay: Option<Duration>,
     ) -> Duration {
-        let throttle = &mut lock(&self.relay).throttle;
+        let throttle = &mut self.relay.lock().throttle;
         throttle.on_rate_limited(sent_at, now, retry_delay);
         self.wake_at = Some(throttle.resume_at);
         now.saturating_sub(throttle.stalled_at)
     }
 
     pub(super) fn is_rate_limited(&self) -> bool {
-        lock(&self.relay).throttle.is_rate_limited()
+        self.relay.lock().throttle.is_rate_limited()
     }
 
     /// The remaining time of the current pause, or zero.
     pub(super) fn pause_left(&self, now: Duration) -> Duration {
-        lock(&self.relay).throttle.resume_at.saturating_sub(now)
+        self.relay.lock().throttle.resume_at.saturating_sub(now)
     }
 
     /// The estimated time to send this many events, while the other uploads take their turns.
     pub(super) fn time_for(&self, events: usize) -> Option<Duration> {
-        let relay = lock(&self.relay);
+        let relay = self.relay.lock();
         let others = relay.members.iter().filter(|(id, _)| **id != self.id);
         let turns: usize = others.map(|(_, member)| member.load.pending.min(events)).sum();
         Some(relay.throttle.time_per_event()?.mul_f64((events + turns) as f64))
@@ -201,11 +202,6 @@ impl SharedThrottle {
 impl Drop for SharedThrottle {
     fn drop(&mut self) {
         self.release(Load::default());
-        lock(&self.relay).members.remove(&self.id);
+        self.relay.lock().members.remove(&self.id);
     }
-}
-
-/// Unlike parking_lot's mutex, the standard one keeps [`Upload`](super::Upload) unwind safe.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
