@@ -44,13 +44,15 @@ pub enum NextStep {
 #[derive(Clone, Copy, Debug)]
 pub struct RejectedRequest<'a> {
     /// All of the sender's filters, before they were split into chunks.
-    filters: &'a [Filter],
-    chunks: &'a [Filter],
-    is_subscription: bool,
-    allows_trials: bool,
-    is_retry: bool,
-    is_logged_in: bool,
-    has_spare_slot: bool,
+    pub filters: &'a [Filter],
+    pub chunks: &'a [Filter],
+    pub is_subscription: bool,
+    pub allows_trials: bool,
+    /// Whether this retries an abandoned subscription, whose variations have all failed before.
+    pub is_retry: bool,
+    pub is_logged_in: bool,
+    /// Whether the relay allows one more subscription.
+    pub has_spare_slot: bool,
 }
 
 impl<'a> RejectedRequest<'a> {
@@ -77,23 +79,6 @@ impl<'a> RejectedRequest<'a> {
     #[must_use]
     pub fn allows_trials(self, allows_trials: bool) -> Self {
         Self { allows_trials, ..self }
-    }
-
-    /// Whether this retries an abandoned subscription, whose variations have all failed before.
-    #[must_use]
-    pub fn is_retry(self, is_retry: bool) -> Self {
-        Self { is_retry, ..self }
-    }
-
-    #[must_use]
-    pub fn is_logged_in(self, is_logged_in: bool) -> Self {
-        Self { is_logged_in, ..self }
-    }
-
-    /// Whether the relay allows one more subscription.
-    #[must_use]
-    pub fn has_spare_slot(self, has_spare_slot: bool) -> Self {
-        Self { has_spare_slot, ..self }
     }
 }
 
@@ -298,11 +283,9 @@ impl LearnedLimits {
     pub fn kindless_refusal(&self) -> Option<&Refused> {
         self.kindless_refusal.as_ref()
     }
-}
 
-/// Parts of [`LearnedLimits::take_next_step`]. Each returns true if the [`lists`](Self::lists) have changed.
-impl LearnedLimits {
-    /// Applies the next step for a rejected query, without resorting to trial and error.
+    /// Applies the next step for a rejected query, without resorting to trial and error. Returns
+    /// true if the [`lists`](Self::lists) have changed.
     pub fn narrow(&mut self, filters: &[Filter], piece: &Filter, refused: &Refused) -> bool {
         self.take_next_step(RejectedRequest::query(filters, piece), refused) != NextStep::GiveUp
     }

@@ -68,9 +68,9 @@ fn rejected_query_is_narrowed_according_to_relay_message() {
 fn rejected_subscription_is_narrowed_according_to_relay_message() {
     type Setup = fn(RejectedRequest<'_>) -> RejectedRequest<'_>;
     let first: Setup = |request| request;
-    let retry: Setup = |request| request.is_retry(true);
-    let logged_in: Setup = |request| request.is_logged_in(true);
-    let spare: Setup = |request| request.has_spare_slot(true);
+    let retry: Setup = |request| RejectedRequest { is_retry: true, ..request };
+    let logged_in: Setup = |request| RejectedRequest { is_logged_in: true, ..request };
+    let spare: Setup = |request| RejectedRequest { has_spare_slot: true, ..request };
     let limit_one = || ChangeLiveForm(LiveForm::LimitOne);
     let two = || vec![kinds(&[1]), kinds(&[7])];
     let wraps = || ["a", "b"].map(|key| kinds(&[1059]).tag('p', [key])).to_vec();

@@ -430,10 +430,12 @@ impl Tail {
     /// Adapts to a rejection by splitting that subscription or rebuilding all of them.
     fn adapt_to_refusal(&mut self, at: usize, refused: &Refused, client: &mut Client) -> NextStep {
         let subscription = &self.subscriptions[at];
-        let request = RejectedRequest::subscription(&self.filters, &subscription.filters)
-            .is_retry(subscription.refusal.is_some())
-            .is_logged_in(client.login().is_accepted())
-            .has_spare_slot(self.subscriptions.len() < live_subscriptions_max(client));
+        let request = RejectedRequest {
+            is_retry: subscription.refusal.is_some(),
+            is_logged_in: client.login().is_accepted(),
+            has_spare_slot: self.subscriptions.len() < live_subscriptions_max(client),
+            ..RejectedRequest::subscription(&self.filters, &subscription.filters)
+        };
         let step = client.known_mut().take_next_step(request, refused);
         match step {
             NextStep::GiveUp => {}
