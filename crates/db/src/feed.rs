@@ -12,7 +12,7 @@ use zeolite_proto::{Event, Filter};
 use crate::db::{Db, check_supported};
 use crate::error::Error;
 use crate::live::{Diff, SubscriberKey};
-use crate::subscriptions::{Signal, Source, Subscriptions};
+use crate::subscriptions::{Signal, Subscriptions};
 
 impl Db {
     /// Opens a feed: the result of [`Self::query`], kept up to date.

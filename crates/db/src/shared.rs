@@ -15,7 +15,7 @@ use zeolite_store::{Duplicates, ReadError, Scan, SliceBudget, Store};
 use crate::deleted_ids::DeletedIds;
 use crate::inbox::{Checked, WriterIn};
 use crate::options::Options;
-use crate::subscriptions::{Source, Subscriptions};
+use crate::subscriptions::Subscriptions;
 
 /// The state that handles, the writer and syncs share.
 pub(crate) struct Shared {
@@ -74,10 +74,9 @@ impl Shared {
         let mut next = |_| checked.next().expect("each event has a result");
         events.into_iter().map(|event| event.and_then(&mut next)).collect()
     }
-}
 
-impl Source for Shared {
-    fn matches(&self, filter: &Filter) -> Result<Vec<Event>, ReadError> {
+    /// The newest matches of a filter, up to its limit.
+    pub(crate) fn matches(&self, filter: &Filter) -> Result<Vec<Event>, ReadError> {
         self.query(slice::from_ref(filter))
     }
 }

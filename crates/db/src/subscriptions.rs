@@ -19,17 +19,8 @@ use crate::error::Error;
 use crate::limits::OBSERVER_CHANGES_MAX;
 use crate::live::{Change, Feeds, Subscribers};
 
-/// The query interface through which feeds load their rows.
-pub(crate) trait Source {
-    /// The newest matches of a filter, up to its limit.
-    fn matches(&self, filter: &Filter) -> Result<Vec<Event>, ReadError>;
-}
-
-impl<T: Source> Source for Arc<T> {
-    fn matches(&self, filter: &Filter) -> Result<Vec<Event>, ReadError> {
-        T::matches(self, filter)
-    }
-}
+/// Loads a feed's rows: the newest matches of a filter, up to its limit.
+type Query<'a> = &'a dyn Fn(&Filter) -> Result<Vec<Event>, ReadError>;
 
 #[derive(Default)]
 pub(crate) struct Subscriptions {
@@ -39,8 +30,8 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
-    pub(crate) fn publish(&self, changes: &[Change], source: &impl Source) {
-        self.update_feeds(changes, source, |_| {});
+    pub(crate) fn publish(&self, changes: &[Change], query: Query<'_>) {
+        self.update_feeds(changes, query, |_| {});
         let mut found = Vec::new();
         for change in changes {
             let events = || change.added().into_iter().chain(change.removed());
@@ -59,17 +50,16 @@ impl Subscriptions {
     }
 
     /// Queries all feeds again.
-    pub(crate) fn reload(&self, source: &impl Source) {
-        self.update_feeds(&[], source, Feeds::invalidate);
+    pub(crate) fn reload(&self, query: Query<'_>) {
+        self.update_feeds(&[], query, Feeds::invalidate);
     }
 
     fn update_feeds(
         &self,
         changes: &[Change],
-        source: &impl Source,
+        query: Query<'_>,
         first: fn(&mut Feeds<Arc<Signal>>),
     ) {
-        let query = |filter: &Filter| source.matches(filter);
         let mut changed = Vec::new();
         let mut feeds = self.feeds.lock();
         first(&mut feeds);

@@ -135,7 +135,7 @@ impl WriterThread {
         let ephemeral = valid.iter().filter(|event| event.kind().is_ephemeral());
         let added: Vec<_> = ephemeral.map(|event| Change::Added(Event::clone(event))).collect();
         if !added.is_empty() {
-            self.shared.subscriptions.publish(&added, &self.shared);
+            self.shared.subscriptions.publish(&added, &|filter| self.shared.matches(filter));
         }
         let mut written = self.writer.insert(valid, self.shared.now())?.into_iter();
         let outcomes = events.into_iter().map(|event| match event {
@@ -186,12 +186,12 @@ impl WriteObserver for Publisher {
                 shared.deleted.lock().insert(&event.id());
             }
         }
-        shared.subscriptions.publish(&changes, shared);
+        shared.subscriptions.publish(&changes, &|filter| shared.matches(filter));
     }
 
     /// Reloads all feeds, since one opened during the failed write may show rolled-back events.
     fn invalidated(&mut self) {
-        self.shared.subscriptions.reload(&self.shared);
+        self.shared.subscriptions.reload(&|filter| self.shared.matches(filter));
     }
 
     fn evicting(&mut self, newest: Timestamp) {
