@@ -21,7 +21,7 @@ use crate::inbox::{Reply, WriterIn};
 use crate::limits::{BATCH_EVENTS, VERIFIER_KEYS_MAX};
 use crate::options::Options;
 use crate::shared::Shared;
-use crate::writer::Writer;
+use crate::writer;
 
 /// A database of events in one directory. Cheap to clone, and usable from any thread.
 ///
@@ -87,10 +87,10 @@ impl Db {
             inbox: inbox.clone(),
             _in_use: in_use.clone(),
         });
-        let writer = Writer { shared: Arc::clone(&shared), admitter, committer, committed };
+        let for_writer = Arc::clone(&shared);
         let thread = thread::Builder::new().name("zeolite-writer".into());
         let run = move || {
-            writer.run(&messages);
+            writer::run(for_writer, admitter, committer, committed, &messages);
             drop(in_use);
         };
         let thread = Some(thread.spawn(run).map_err(Error::Thread)?);

@@ -34,22 +34,18 @@ impl Failure {
     }
 }
 
-/// Everything needed to start the writer thread.
-pub(crate) struct Writer {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) admitter: Admitter,
-    pub(crate) committer: Committer,
-    pub(crate) committed: watch::Sender<Seq>,
-}
-
-impl Writer {
-    pub(crate) fn run(self, inbox: &Receiver<WriterIn>) {
-        let Self { shared, admitter, committer, committed } = self;
-        let mut writer = zeolite_store::Writer::new(admitter, committer);
-        writer.set_bytes_max(shared.options.bytes_max);
-        writer.set_observer(Publisher { shared: Arc::clone(&shared), committed });
-        WriterThread { shared, writer }.run(inbox);
-    }
+/// The body of the writer thread. Returns once it is told to close.
+pub(crate) fn run(
+    shared: Arc<Shared>,
+    admitter: Admitter,
+    committer: Committer,
+    committed: watch::Sender<Seq>,
+    inbox: &Receiver<WriterIn>,
+) {
+    let mut writer = zeolite_store::Writer::new(admitter, committer);
+    writer.set_bytes_max(shared.options.bytes_max);
+    writer.set_observer(Publisher { shared: Arc::clone(&shared), committed });
+    WriterThread { shared, writer }.run(inbox);
 }
 
 struct WriterThread {
