@@ -1,6 +1,6 @@
 //! The `zeolite-mirror` binary, which runs one or more mirrors into a store or a relay.
 
-pub mod args;
+pub(crate) mod args;
 mod dry_restore;
 mod in_relay;
 mod outcome;
@@ -35,7 +35,7 @@ use zeolite_relay::mirrors::{MirrorStatus, mirror_into, upload_warning};
 use zeolite_relay::server::Core;
 use zeolite_store::{DATA_FILE, Store};
 
-use self::args::{CommandLine, Verbosity};
+use self::args::CommandLine;
 use self::dry_restore::TemporaryCopy;
 use self::outcome::{MirrorOutcome, RunOutcome};
 use self::read_only::DryRunStore;
@@ -126,7 +126,7 @@ fn run(cli: &CommandLine, selection: &Selection, resolved: &Resolved) -> anyhow:
 fn log_filter<'c>(cli: &CommandLine, config: &'c Config) -> &'c str {
     if config.log != Config::default().log {
         &config.log
-    } else if cli.verbosity == Verbosity::Quiet && cli.once && config.log_file.is_none() {
+    } else if cli.quiet && cli.once && config.log_file.is_none() {
         // A failed `--once` run prints a summary, whereas a live mirror needs its warnings.
         "error"
     } else {
@@ -152,7 +152,7 @@ struct RunContext<'a> {
 impl RunContext<'_> {
     /// Prints the notes and warnings about the selected mirrors, and returns the mirrors.
     fn announce(&self, Selection { mirrors, notes }: &Selection) -> Vec<Settings> {
-        if self.cli.verbosity != Verbosity::Quiet {
+        if !self.cli.quiet {
             notes.iter().for_each(terminal::say);
         }
         warn_of_uploads(&self.resolved.config, mirrors);

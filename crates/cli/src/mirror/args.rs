@@ -8,53 +8,74 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::error::ErrorKind;
-use clap::{Arg, ArgAction, ArgGroup, ArgMatches, CommandFactory, Parser};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, CommandFactory, FromArgMatches, Parser};
 use zeolite_mirror::{Budget, RelayAddress, Settings};
 use zeolite_proto::PubKey;
 use zeolite_settings::{Setting, Table, Value, from_reader, list, pubkey, read, switch};
 
-/// A command line that describes one mirror. Each setting of `[[mirror]]` is a flag as well.
-#[derive(Debug, Parser)]
+/// The parsed command line. [`command`] adds `--from`, and a flag for each `[[mirror]]` setting.
+#[derive(Parser)]
 #[command(
     name = "zeolite-mirror",
     version = crate::args::VERSION.as_str(),
     about = "Keeps a store or a relay in sync with other Nostr relays, or backs up people's events.",
     after_long_help = HELP.trim_end(),
     after_help = "See --help for examples and exit codes.",
-    group = ArgGroup::new("local").args(["db", "into"]).required(true)
+    override_usage = USAGE,
+    term_width = crate::args::HELP_COLUMNS,
+    // Neither is required, because the configuration file can supply the store.
+    group = ArgGroup::new("local").args(["db", "into"])
 )]
-pub struct MirrorCli {
-    /// The first relay of `--from`. [`Settings::upstreams`] has all.
-    #[arg(long, value_name = "URL", value_parser = RelayAddress::read, help = FROM_HELP)]
-    pub from: RelayAddress,
+pub(super) struct CommandLine {
     /// Data directory of the local store, created if missing; a relay may be running on it. Can
     /// also be set in the configuration file
     #[arg(long, value_name = "DIR")]
-    pub db: Option<String>,
+    pub(super) db: Option<String>,
     /// Copy into this relay instead of a local store
     #[arg(long, value_name = "URL", value_parser = RelayAddress::read)]
-    pub into: Option<RelayAddress>,
+    pub(super) into: Option<RelayAddress>,
     /// Exit once both sides are in sync, instead of staying connected to stream new events
     #[arg(long)]
-    pub once: bool,
+    pub(super) once: bool,
     /// Count what would be copied, without copying anything
     #[arg(long)]
-    pub dry_run: bool,
+    pub(super) dry_run: bool,
     /// Extra CA certificates (PEM) to trust for wss://
     #[arg(long, value_name = "FILE")]
-    pub ca: Option<PathBuf>,
+    pub(super) ca: Option<PathBuf>,
     /// Use the store and limits from this relay configuration file (TOML), and run its mirrors too
     #[arg(long, value_name = "FILE")]
-    pub config: Option<PathBuf>,
+    pub(super) config: Option<PathBuf>,
+    // `add_settings` appends the equivalents of `--sockets` and `--memory`.
     /// Override a relay setting, named as in the configuration file (repeatable)
     #[arg(long, value_name = "KEY=VALUE")]
-    pub set: Vec<String>,
+    pub(super) set: Vec<String>,
     /// Report on standard output as JSON, one object per line
     #[arg(long)]
-    pub json: bool,
+    pub(super) json: bool,
     /// Serve /metrics and /health on this IP address and port
     #[arg(long, value_name = "ADDR", value_parser = read::socket_address)]
-    pub listen: Option<SocketAddr>,
+    pub(super) listen: Option<SocketAddr>,
+    /// Show every phase, and all counts, relays and notes in the summary
+    #[arg(long)]
+    pub(super) verbose: bool,
+    /// Print no progress, and no summary unless the run fails; for cron jobs
+    #[arg(long, conflicts_with_all = ["verbose", "json", "dry_run"])]
+    pub(super) quiet: bool,
+    /// The `--from` mirror: validated, but not yet given a default name by [`Settings::complete`].
+    #[arg(skip)]
+    pub(super) mirror: Option<Settings>,
+    /// The values from which a running relay rebuilds `mirror`, by setting name.
+    #[arg(skip)]
+    pub(super) mirror_values: BTreeMap<String, Value>,
+    /// The flags that apply only if this process opens the store, without their values.
+    #[arg(skip)]
+    pub(super) store_flags: Vec<String>,
+    /// Whether this is `zeolite-relay mirror`, which leaves the `[[mirror]]` tables to the relay.
+    #[arg(skip)]
+    pub(super) is_relay_command: bool,
+    #[arg(skip)]
+    pub(super) full: bool,
 }
 
 const HELP: &str = include_str!("help.txt");
@@ -64,10 +85,6 @@ const USAGE: &str = "zeolite-mirror [OPTIONS] --from <URL> <--db <DIR>|--into <U
 
 const FROM_HELP: &str = "Upstream relay to mirror, ws:// or wss:// (repeatable). With --people, a \
                          relay to fetch their relay lists from";
-
-const VERBOSE_HELP: &str = "Show every phase, and all counts, relays and notes in the summary";
-
-const QUIET_HELP: &str = "Print no progress, and no summary unless the run fails; for cron jobs";
 
 /// Pairs of an `[upstreams]` setting and its flag name.
 const BUDGET_FLAGS: [(&str, &str); 2] =
@@ -133,21 +150,10 @@ fn setting_arg(Setting { name, help, accepts, default, .. }: Setting<'_>) -> Arg
 }
 
 pub(crate) fn command() -> clap::Command {
-    let quiet = Arg::new("quiet").long("quiet").action(ArgAction::SetTrue).help(QUIET_HELP);
-    // `--from` and `--db` are optional, because the configuration file can supply both.
-    let command = MirrorCli::command()
-        .override_usage(USAGE)
-        .term_width(crate::args::HELP_COLUMNS)
-        .mut_args(|arg| {
-            if arg.get_id() == "from" {
-                arg.required(false).action(ArgAction::Append).value_parser(read_upstreams)
-            } else {
-                arg
-            }
-        })
-        .arg(Arg::new("verbose").long("verbose").action(ArgAction::SetTrue).help(VERBOSE_HELP))
-        .arg(quiet.conflicts_with_all(["verbose", "json", "dry_run"]))
-        .mut_group("local", |group| group.required(false))
+    // `--from` is optional, because the configuration file can supply the mirrors.
+    let from = Arg::new("from").long("from").value_name("URL").help(FROM_HELP);
+    let command = CommandLine::command()
+        .arg(from.action(ArgAction::Append).value_parser(read_upstreams))
         .args(flag_settings(&mut Settings::default()).into_iter().map(setting_arg))
         .args(flag_settings(&mut Budget::default()).into_iter().map(setting_arg));
     layout::group_flags(command)
@@ -180,30 +186,6 @@ pub(super) enum Verbosity {
     Verbose,
 }
 
-/// The parsed command line. Unlike in [`MirrorCli`], `--from` and `--db` are optional.
-pub(super) struct CommandLine {
-    /// The `--from` mirror: validated, but not yet given a default name by [`Settings::complete`].
-    pub(super) mirror: Option<Settings>,
-    /// The values from which a running relay rebuilds `mirror`, by setting name.
-    pub(super) mirror_values: BTreeMap<String, Value>,
-    /// The flags that apply only if this process opens the store, without their values.
-    pub(super) store_flags: Vec<String>,
-    /// Whether this is `zeolite-relay mirror`, which leaves the `[[mirror]]` tables to the relay.
-    pub(super) is_relay_command: bool,
-    pub(super) db: Option<String>,
-    pub(super) into: Option<RelayAddress>,
-    pub(super) once: bool,
-    pub(super) dry_run: bool,
-    pub(super) full: bool,
-    pub(super) ca: Option<PathBuf>,
-    pub(super) config: Option<PathBuf>,
-    /// The `--set` overrides, followed by the equivalents of `--sockets` and `--memory`.
-    pub(super) set: Vec<String>,
-    pub(super) json: bool,
-    pub(super) verbosity: Verbosity,
-    pub(super) listen: Option<SocketAddr>,
-}
-
 impl CommandLine {
     pub(super) fn read(
         line: impl IntoIterator<Item = impl Into<OsString> + Clone>,
@@ -215,46 +197,36 @@ impl CommandLine {
         }
         let mut command = command();
         let matches = command.try_get_matches_from_mut(line)?;
-        Self::from_matches(&matches).map_err(|why| command.error(ErrorKind::ValueValidation, why))
+        let mut cli = Self::from_arg_matches(&matches)?;
+        cli.add_settings(&matches).map_err(|why| command.error(ErrorKind::ValueValidation, why))?;
+        Ok(cli)
     }
 
-    fn from_matches(matches: &ArgMatches) -> Result<Self, String> {
+    /// Reads the flags that [`command`] adds.
+    fn add_settings(&mut self, matches: &ArgMatches) -> Result<(), String> {
         let (settings, mirror_values) = read_settings(matches)?;
-        let into = matches.get_one::<RelayAddress>("into").cloned();
         let has_upstream = matches.contains_id("from");
         if !has_upstream {
             reject_per_mirror_flags(matches)?;
-        } else if into.is_some() && !settings.people.is_empty() {
+        } else if self.into.is_some() && !settings.people.is_empty() {
             return Err(PEOPLE_WITHOUT_STORE.to_owned());
         } else {
             settings.clone().complete(&[])?;
         }
-        let mut set: Vec<String> = flag_values(matches, "set").map(str::to_owned).collect();
-        set.extend(read_budget(matches)?);
-        let verbosity = if matches.get_flag("quiet") {
-            Verbosity::Quiet
-        } else if matches.get_flag("verbose") {
-            Verbosity::Verbose
-        } else {
-            Verbosity::Short
-        };
-        Ok(Self {
-            db: matches.get_one("db").cloned(),
-            into,
-            once: settings.once,
-            dry_run: settings.dry_run,
-            full: settings.full,
-            ca: matches.get_one("ca").cloned(),
-            config: matches.get_one("config").cloned(),
-            set,
-            json: matches.get_flag("json"),
-            verbosity,
-            listen: matches.get_one("listen").copied(),
-            mirror: has_upstream.then_some(settings),
-            mirror_values,
-            store_flags: store_flags(matches),
-            is_relay_command: false,
-        })
+        self.set.extend(read_budget(matches)?);
+        self.store_flags = store_flags(matches);
+        self.full = settings.full;
+        self.mirror = has_upstream.then_some(settings);
+        self.mirror_values = mirror_values;
+        Ok(())
+    }
+
+    pub(super) fn verbosity(&self) -> Verbosity {
+        match (self.quiet, self.verbose) {
+            (true, _) => Verbosity::Quiet,
+            (_, true) => Verbosity::Verbose,
+            _ => Verbosity::Short,
+        }
     }
 }
 
@@ -366,38 +338,23 @@ fn reject_per_mirror_flags(matches: &ArgMatches) -> Result<(), String> {
     }
 }
 
-impl MirrorCli {
-    /// Parses a command line and its mirror settings. Requires `--from`, and `--db` or `--into`.
-    pub fn read(
-        line: impl IntoIterator<Item = impl Into<OsString> + Clone>,
-    ) -> Result<(Self, Settings), clap::Error> {
-        let CommandLine { mirror, db, into, once, dry_run, ca, config, set, json, listen, .. } =
-            CommandLine::read(line)?;
-        let missing = |what| command().error(ErrorKind::MissingRequiredArgument, what);
-        let mut mirror = mirror.ok_or_else(|| missing("name a relay with --from URL"))?;
-        if db.is_none() && into.is_none() {
-            return Err(missing(NO_LOCAL_SIDE));
-        }
-        mirror.complete(&[]).map_err(|why| command().error(ErrorKind::ValueValidation, why))?;
-        let from = mirror.url.clone();
-        Ok((Self { from, db, into, once, dry_run, ca, config, set, json, listen }, mirror))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use zeolite_mirror::Direction;
+    use zeolite_relay::config::load_without_environment;
 
     use super::*;
+    use crate::mirror::selection::select;
 
     #[test]
     fn definition_is_consistent() {
         command().debug_assert();
     }
 
-    fn read(line: &str) -> Result<Settings, clap::Error> {
-        let line = format!("zeolite-mirror {line}");
-        MirrorCli::read(line.split(' ')).map(|(_, mirror)| mirror)
+    fn read(line: &str) -> anyhow::Result<Settings> {
+        let cli = CommandLine::read(format!("zeolite-mirror {line}").split(' '))?;
+        let resolved = load_without_environment(None, &cli.set, &[("db", cli.db.as_ref())])?;
+        Ok(select(&cli, &resolved)?.mirrors.remove(0))
     }
 
     #[test]

@@ -53,12 +53,12 @@ impl Reporter {
         };
         let format = if cli.json {
             OutputFormat::Json
-        } else if std::io::stderr().is_terminal() && cli.verbosity != Verbosity::Quiet {
+        } else if std::io::stderr().is_terminal() && !cli.quiet {
             OutputFormat::Bar(terminal::progress_bar(Some(0), template))
         } else {
             OutputFormat::Lines
         };
-        Self { format, verbosity: cli.verbosity, statuses: statuses.into(), start }
+        Self { format, verbosity: cli.verbosity(), statuses: statuses.into(), start }
     }
 
     /// Reports one mirror's progress until that mirror exits.

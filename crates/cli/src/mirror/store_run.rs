@@ -9,7 +9,6 @@ use zeolite_relay::cli::service::{JobRequest, StoreLoan, UploadView};
 use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, size_limit_warning};
 use zeolite_relay::server::{Core, Role};
 
-use super::args::Verbosity;
 use super::in_relay::{self, Writer};
 use super::outcome::RunOutcome;
 use super::rules::{Rules, RulesSource};
@@ -59,7 +58,7 @@ impl RunContext<'_> {
     }
 
     fn note(&self, text: &str) {
-        if self.cli.verbosity != Verbosity::Quiet {
+        if !self.cli.quiet {
             terminal::say(text);
         }
     }
