@@ -89,12 +89,6 @@ pub fn main() -> ExitCode {
     if let Some(Command::Init(args)) = &cli.command {
         return finish(PROGRAM, init::main(args, &cli.settings));
     }
-    if let Some(Command::Mirror { flags }) = &cli.command {
-        return match cli.listen() {
-            Ok(_) => crate::mirror::main_as_relay_command(&cli.settings, flags),
-            Err(message) => finish(PROGRAM, Err(anyhow::Error::msg(message))),
-        };
-    }
     let Settings { db, config, set } = &cli.settings;
     let is_db = |pair: &String| pair.split('=').next().is_some_and(|key| key.trim() == "db");
     if matches!(cli.command, Some(Command::Reload | Command::Upgrade)) && !set.iter().all(is_db) {
@@ -102,13 +96,16 @@ pub fn main() -> ExitCode {
             "warning: --set has no effect on the running relay; edit its config file instead",
         );
     }
-    let flags =
-        || anyhow::Ok([("db", db.as_ref()), ("listen", cli.listen().map_err(anyhow::Error::msg)?)]);
-    let resolved = flags().and_then(|flags| {
-        configure(config.as_deref(), set, &flags)
-            .or_else(|error| config_fallback::fallback_config(cli, error))
-    });
-    let load = || identity::as_root(|| config::load(config.as_deref(), set, &flags()?));
+    let flags = match cli.listen() {
+        Ok(listen) => [("db", db.as_ref()), ("listen", listen)],
+        Err(message) => return finish(PROGRAM, Err(anyhow::Error::msg(message))),
+    };
+    if let Some(Command::Mirror { flags }) = &cli.command {
+        return crate::mirror::main_as_relay_command(&cli.settings, flags);
+    }
+    let resolved = configure(config.as_deref(), set, &flags)
+        .or_else(|error| config_fallback::fallback_config(cli, error));
+    let load = || identity::as_root(|| config::load(config.as_deref(), set, &flags));
     let ran = resolved.map(|resolved| {
         let db = resolved.config.db.clone();
         run(cli.command.as_ref(), resolved, &load)
