@@ -10,7 +10,7 @@ use zeolite_store::Store;
 /// Says what a relay with this configuration would remove from `store`, and how to keep it. `None`
 /// if the size limit and the age limits keep every event. The store is not modified.
 pub(super) fn over_limit(config: &Config, store: &Store) -> anyhow::Result<Option<String>> {
-    let report = preview(config, store, |_| {})?;
+    let report = preview(config, store, |_| true)?;
     let mut lines = Vec::new();
     if let Some(bytes_max) = config.rules().retention.bytes_max
         && report.size.events > 0
@@ -36,15 +36,13 @@ pub(super) fn over_limit(config: &Config, store: &Store) -> anyhow::Result<Optio
 }
 
 /// Runs a retention pass that removes nothing, and calls `each` with the events that it selects.
+/// Stops early if that returns false.
 pub(super) fn preview(
     config: &Config,
     store: &Store,
-    mut each: impl FnMut(&Slice),
+    mut each: impl FnMut(&Slice) -> bool,
 ) -> anyhow::Result<Report> {
     let retention = &config.rules().retention;
     let pass = Pass { store, retention, now: now(), is_dry: true };
-    pass.run_for(config, &mut |slice| {
-        each(&slice);
-        Ok(true)
-    })
+    pass.run_for(config, &mut |slice| Ok(each(&slice)))
 }

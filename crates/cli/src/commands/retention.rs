@@ -4,10 +4,10 @@ use anyhow::Context;
 use serde_json::json;
 use tokio::runtime::Builder;
 use zeolite_policy::Retention;
-use zeolite_store::{Removal, Store};
+use zeolite_store::Removal;
 
 use super::store::{self, open_to_read, open_to_write};
-use super::{Exit, terminal};
+use super::{Exit, eviction_notice, terminal};
 use crate::args::RetentionArgs;
 use zeolite_relay::cli::clock::now;
 use zeolite_relay::cli::retention::{Pass, Report};
@@ -33,9 +33,7 @@ pub(crate) fn run(args: &RetentionArgs, config: &Config) -> anyhow::Result<Exit>
         !stop.is_cancelled()
     };
     let report = if args.dry_run {
-        let store = open_to_read(config)?;
-        build_pass(&store, retention, true)
-            .run_for(config, &mut |slice| Ok(done(slice.events())))?
+        eviction_notice::preview(config, &open_to_read(config)?, |slice| done(slice.events()))?
     } else {
         remove(config, retention, &mut done)?
     };
@@ -49,10 +47,6 @@ pub(crate) fn run(args: &RetentionArgs, config: &Config) -> anyhow::Result<Exit>
     Ok(if report.is_cut_short { Exit::Interrupted } else { Exit::Done })
 }
 
-fn build_pass<'a>(store: &'a Store, retention: &'a Retention, is_dry: bool) -> Pass<'a> {
-    Pass { store, retention, now: now(), is_dry }
-}
-
 fn remove(
     config: &Config,
     retention: &Retention,
@@ -62,8 +56,9 @@ fn remove(
         it is running";
     store::ensure_exists(config)?;
     let (store, mut writer) = open_to_write(config, advice)?;
+    let pass = Pass { store: &store, retention, now: now(), is_dry: false };
     // Commit each batch of removals before scanning for the next.
-    let report = build_pass(&store, retention, false).run_for(config, &mut |slice| {
+    let report = pass.run_for(config, &mut |slice| {
         let events = slice.events();
         writer.remove(Removal::Events(slice.removal_stack()))?;
         writer.remove(Removal::Archived(slice.archived))?;

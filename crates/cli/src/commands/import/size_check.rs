@@ -76,6 +76,7 @@ impl SizeCheck {
         let pending = preview(config, &store, |slice| {
             intake.is_next_to_evict |=
                 slice.cause == Cause::Size && slice.seqs.iter().any(|seq| seq.0 > *last_seq);
+            true
         })?;
 
         // Ask the relay last, since it counts whatever it has evicted during the preview.
