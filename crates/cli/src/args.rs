@@ -193,7 +193,7 @@ pub struct AdminArgs {
     pub ca: Option<PathBuf>,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct ImportArgs {
     /// Files to import, in order; - means standard input
     #[arg(value_name = "FILE", default_value = "-")]

@@ -22,13 +22,9 @@ pub(super) fn fill(
     }
     let args = ImportArgs {
         files: files.to_vec(),
-        to: None,
-        ca: None,
         strict: true,
-        policy: false,
-        no_verify: false,
         protected: true,
-        private: false,
+        ..ImportArgs::default()
     };
     let mut config = config.clone();
     config.limits.created_at_past_s_max = None;

@@ -9,8 +9,9 @@ const EVENT_FIELDS: [&[u8]; 7] =
 /// Bitmask for `tags` and `content` in `Probe::fields`.
 const TAGS_AND_CONTENT_MASK: u8 = 0b11;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum End {
+    #[default]
     Complete,
     /// The available input ends inside the value.
     Unfinished,
@@ -19,6 +20,7 @@ pub(super) enum End {
     Malformed,
 }
 
+#[derive(Default)]
 pub(super) struct Probe {
     pub(super) end: End,
     /// Offset of the end of the last valid token.
@@ -43,13 +45,7 @@ impl Probe {
     /// Probes the value at the start of `text`. Leaves validating numbers, escapes and trailing
     /// commas to the parser.
     pub(super) fn of(text: &[u8]) -> Self {
-        let mut probe = Self {
-            end: End::Complete,
-            length: 0,
-            has_inner_object: false,
-            fields: 0,
-            ends_in_event_field: false,
-        };
+        let mut probe = Self::default();
         if let Err(end) = probe.read(text) {
             probe.end = end;
         }
