@@ -49,12 +49,11 @@ pub(crate) fn print_error(error: impl Display) {
     say_at_level(Level::ERROR, format_args!("zeolite-relay: {error}"));
 }
 
-/// Maps a broken pipe, as caused by `| head`, to `Ok(false)`.
-pub(crate) fn ignore_broken_pipe(written: io::Result<()>) -> io::Result<bool> {
+/// Treats a broken pipe, as caused by `| head`, as success.
+pub(crate) fn ignore_broken_pipe(written: io::Result<()>) -> io::Result<()> {
     match written {
-        Ok(()) => Ok(true),
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(false),
-        Err(error) => Err(error),
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+        written => written,
     }
 }
 
