@@ -20,7 +20,6 @@ pub struct ExactSearch {
 
 /// Why a query was rejected: it would select more events than the operator intended.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ExactSearchError {
     #[error("`search` has no word to look for: give a word, a link or an emoji")]
     NoWords,

@@ -98,7 +98,6 @@ struct View {
 /// Opens the index of one store repeatedly, as a relay does on each reload. Verifying the checksums
 /// reads the whole index, so an opener and its clones do that only once, and again after a failure.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct IndexOpener {
     threads_max: usize,
     is_verified: Arc<AtomicBool>,

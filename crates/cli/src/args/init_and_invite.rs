@@ -30,7 +30,6 @@ Examples:
   zeolite-relay invite --config relay.toml --expires 2d --uses 10";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[non_exhaustive]
 pub enum RelayPurpose {
     /// Anyone can read and write
     Public,
@@ -41,7 +40,6 @@ pub enum RelayPurpose {
 }
 
 #[derive(Args, Debug)]
-#[non_exhaustive]
 pub struct InitArgs {
     /// Type of relay
     #[arg(value_enum)]
@@ -64,7 +62,6 @@ pub struct InitArgs {
 }
 
 #[derive(Args, Debug)]
-#[non_exhaustive]
 pub struct InviteArgs {
     /// When the link expires, such as 12h, 2d or never [default: invites.age_s_max, normally 7d]
     #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
