@@ -109,7 +109,8 @@ impl IndexOpener {
         Self { threads_max, is_verified: Arc::default() }
     }
 
-    /// See [`SearchIndex::open`].
+    /// Memory-maps any existing index files, without writing. All slow or fallible work is left to
+    /// the returned indexer, which needs its own thread.
     pub fn open(
         &self,
         store: &Store,
@@ -135,17 +136,6 @@ impl IndexOpener {
 }
 
 impl SearchIndex {
-    /// Memory-maps any existing index files, without writing. All slow or fallible work is left to
-    /// the returned indexer, which needs its own thread.
-    pub fn open(
-        store: &Store,
-        kinds: Arc<SearchKinds>,
-        time_max: Duration,
-    ) -> (Arc<Self>, Indexer) {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        IndexOpener::new(cores).open(store, kinds, time_max)
-    }
-
     /// Makes [`Indexer::run`] return, aborting any commit or merge in progress.
     pub fn close(&self) {
         let _lock = self.view.lock();

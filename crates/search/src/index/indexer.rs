@@ -380,7 +380,7 @@ mod tests {
             let kinds = Arc::new(SearchKinds::new([Kind(1)], Arc::default()));
             let filters = [Filter::from_json(r#"{"search":"tea"}"#).unwrap()].into();
             let request = Arc::new(SearchRequest::new(&filters, &kinds).unwrap());
-            let (index, _indexer) = SearchIndex::open(&store, kinds, Duration::MAX);
+            let (index, _indexer) = crate::IndexOpener::new(1).open(&store, kinds, Duration::MAX);
             let viewer = Arc::new(Viewer::anonymous(Arc::default()));
             let mut scan = SearchScan::new(&index, &request, ScanOptions::default(), &viewer);
             let mut slice = || scan.slice(now, SliceBudget::UNLIMITED, &mut |_, _| true).unwrap();

@@ -17,7 +17,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use zeolite_proto::{Event, EventParser, Filter, Kind, PrivateKinds, Timestamp, Verified, Viewer};
-use zeolite_search::{Indexer, SearchIndex, SearchKinds, SearchRequest, SearchScan, default_kinds};
+use zeolite_search::{
+    IndexOpener, Indexer, SearchIndex, SearchKinds, SearchRequest, SearchScan, default_kinds,
+};
 use zeolite_store::{
     Admitter, Committer, Durability, Options, ScanOptions, ScanState, SliceBudget, Store,
 };
@@ -80,7 +82,7 @@ impl Fixture {
         let options =
             Options { durability: Durability::Fast, map_bytes: 1 << 28, ..Options::default() };
         let (store, admitter, committer) = zeolite_store::open(dir, options).unwrap();
-        let (index, indexer) = SearchIndex::open(&store, search_kinds(), Duration::MAX);
+        let (index, indexer) = IndexOpener::new(4).open(&store, search_kinds(), Duration::MAX);
         let (viewer, now) = (Viewer::anonymous(private_kinds()).into(), Timestamp(TIME));
         Self { indexer, index, store, admitter, committer, viewer, now, _dir: None }
     }

@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use zeolite_filter_index::FilterIndex;
-use zeolite_search::{Document, SearchIndex, SearchRequest};
+use zeolite_search::{Document, IndexOpener, SearchRequest};
 use zeolite_testkit::{Factory, TestRng, for_seeds, id_of, ids_of, oracle_matches};
 
 use crate::{Fixture, TIME, ids, parse, profile, request, search_kinds};
@@ -313,7 +313,7 @@ fn zero_time_budget_returns_no_results_and_no_error() {
     fixture.catch_up();
     for (time_max, events) in [(Duration::MAX, 1), (Duration::ZERO, 0)] {
         (fixture.index, fixture.indexer) =
-            SearchIndex::open(&fixture.store, search_kinds(), time_max);
+            IndexOpener::new(4).open(&fixture.store, search_kinds(), time_max);
         assert_eq!(fixture.find("word").len(), events);
     }
 }

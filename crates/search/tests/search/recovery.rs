@@ -10,7 +10,7 @@ use std::{env, fs, thread};
 
 use serde_json::{Value, json};
 use zeolite_proto::{Kind, Seq};
-use zeolite_search::{SearchIndex, SearchKinds};
+use zeolite_search::{IndexOpener, SearchKinds};
 use zeolite_store::DATA_FILE;
 use zeolite_testkit::{Factory, PATIENCE, id_of, scaled, temp_dir};
 
@@ -152,7 +152,8 @@ fn changed_kinds_lead_to_a_rebuild() {
     let mut fixture = Fixture::with(&events(0..40));
     fixture.catch_up();
     let kinds = Arc::new(SearchKinds::new([Kind::DELETION], Arc::default()));
-    (fixture.index, fixture.indexer) = SearchIndex::open(&fixture.store, kinds, Duration::MAX);
+    (fixture.index, fixture.indexer) =
+        IndexOpener::new(4).open(&fixture.store, kinds, Duration::MAX);
     fixture.catch_up();
     assert_eq!(fixture.index.events(), 4);
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use zeolite_search::{SearchIndex, SearchScan};
+use zeolite_search::{IndexOpener, SearchScan};
 use zeolite_store::{ScanOptions, ScanState, SliceBudget};
 use zeolite_testkit::{Factory, id_of};
 
@@ -30,7 +30,7 @@ fn unindexed_event_is_found_even_without_any_time_budget() {
     let mut fixture = Fixture::with(std::slice::from_ref(&oldest));
     fixture.add(&notes(1_800, "สวัสดีครับ"));
     (fixture.index, fixture.indexer) =
-        SearchIndex::open(&fixture.store, search_kinds(), Duration::ZERO);
+        IndexOpener::new(4).open(&fixture.store, search_kinds(), Duration::ZERO);
     assert_eq!(fixture.find("coffee"), [id_of(&oldest)]);
     assert!(!has_skipped_events(&fixture));
 }
