@@ -11,7 +11,6 @@
 
 use std::fs;
 use std::io::{self, Write};
-#[cfg(unix)]
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -108,7 +107,6 @@ impl Directory for IndexDirectory {
         self.check_writable().map_err(|error| OpenWriteError::wrap_io_error(error, path.into()))?;
         let (file, directory) = (self.files.open_write(path)?, self.clone());
         // A directory that the operator has linked may be readable by others.
-        #[cfg(unix)]
         fs::set_permissions(self.path.join(path), PermissionsExt::from_mode(0o600))
             .map_err(|error| OpenWriteError::wrap_io_error(error, path.into()))?;
         inherit_owner(&self.path.join(path));

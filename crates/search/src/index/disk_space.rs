@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -93,16 +94,8 @@ impl DiskSpace {
     }
 }
 
-#[cfg(unix)]
 fn is_on_another_disk(dir: &Path, other: &Path) -> bool {
-    use std::os::unix::fs::MetadataExt;
-
     matches!((dir.metadata(), other.metadata()), (Ok(dir), Ok(other)) if dir.dev() != other.dev())
-}
-
-#[cfg(not(unix))]
-fn is_on_another_disk(_: &Path, _: &Path) -> bool {
-    false
 }
 
 /// The sizes of the index's files, summed by the segment id that their names start with.
