@@ -186,11 +186,6 @@ impl Viewer {
                 || recipients(event).any(|key| self.position(key).is_some()))
     }
 
-    /// [`Self::may_read`] for an event whose recipients are collected already.
-    pub fn may_read_addressed(&self, event: EventRef<'_>, to: &Recipients<'_>) -> bool {
-        self.logins_needed(event, Some(to)).is_some()
-    }
-
     /// The length of the shortest prefix of [`Self::logins`] that grants access to `event`: 0 if it
     /// is public, or `None` if access is denied. Passing `to` avoids scanning its tags.
     pub fn logins_needed(&self, event: EventRef<'_>, to: Option<&Recipients<'_>>) -> Option<usize> {

@@ -41,7 +41,7 @@ fn call_accessors(record: EventRef<'_>) {
     let private_kinds = PrivateKinds::new([record.kind()], []);
     let viewer = Viewer::anonymous(Arc::new(private_kinds)).with_login(PubKey([7; 32]));
     black_box(viewer.may_read(record));
-    black_box(viewer.may_read_addressed(record, &Recipients::new(record)));
+    black_box(viewer.logins_needed(record, Some(&Recipients::new(record))));
 }
 
 /// Both matchers must find the event by its last indexed tag.
