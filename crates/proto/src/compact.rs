@@ -214,7 +214,7 @@ mod tests {
         for text in texts {
             let (message, mut parser) = (format!("[\"EVENT\",{text}]"), EventParser::new());
             if let Some(unhashed) = UnhashedEvent::from_message(&message, &mut parser) {
-                let checked = unhashed.check_id(&mut Vec::new());
+                let checked = UnhashedEvent::check_ids(vec![unhashed]).remove(0);
                 assert_eq!(checked, parser.parse(&format!(" {text}")), "{text}");
                 wrong_ids += usize::from(checked.is_err());
             }

@@ -47,30 +47,19 @@ impl UnhashedEvent {
         *self.0 == *other.record()
     }
 
-    /// Checks the id as [`EventParser::parse`] does. `scratch` is a buffer that can be used again.
-    pub fn check_id(self, scratch: &mut Vec<u8>) -> Result<Event, EventError> {
-        let is_valid = id_check::id_matches(self.view(), scratch);
-        self.into_event(is_valid)
-    }
-
     /// Whether batching with [`Self::check_ids`] is faster on this CPU. With SHA instructions, it
     /// is faster to hash each event while parsing it.
     pub fn prefers_batches() -> bool {
         Sha256Lanes::is_needed()
     }
 
-    /// The result of [`Self::check_id`] for each event, in the same order.
+    /// Checks each id as [`EventParser::parse`] does, and returns the results in the same order.
     pub fn check_ids(events: Vec<Self>) -> Vec<Result<Event, EventError>> {
         let views: Vec<_> = events.iter().map(Self::view).collect();
         let are_valid = id_check::ids_match(&views);
-        events
-            .into_iter()
-            .zip(are_valid)
-            .map(|(event, is_valid)| event.into_event(is_valid))
-            .collect()
-    }
-
-    fn into_event(self, is_id_valid: bool) -> Result<Event, EventError> {
-        if is_id_valid { Ok(Event::from_checked(self.0)) } else { Err(EventError::WrongId) }
+        let checked = |(Self(record), is_valid)| {
+            if is_valid { Ok(Event::from_checked(record)) } else { Err(EventError::WrongId) }
+        };
+        events.into_iter().zip(are_valid).map(checked).collect()
     }
 }

@@ -76,7 +76,7 @@ fn check_unhashed(text: &str, parser: &mut EventParser) {
 fn check_claims(event: UnhashedEvent, json: &str) {
     let expected = Fields::parse_unhashed(json).expect("the fast path took a malformed event");
     assert_eq!(Fields::of_record(event.view()).as_ref(), Some(&expected), "unhashed event");
-    assert_eq!(event.check_id(&mut Vec::new()).is_ok(), expected.has_correct_id(), "id");
+    assert_eq!(UnhashedEvent::check_ids(vec![event])[0].is_ok(), expected.has_correct_id(), "id");
 }
 
 /// A fuzzer cannot guess a hash, so this returns copies of `text` with each plausible event id: the
