@@ -186,9 +186,7 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
         )
     })?;
     accumulators::table::prepare(&env, &tables, &options).map_err(explain)?;
-    let own_urls = OwnUrls::new(&options.own_urls);
-    let (store, meta) =
-        Store::assemble(dir, (env, tables, map), options, own_urls, signed_through, false)?;
+    let (store, meta) = Store::assemble(dir, (env, tables, map), options, signed_through, false)?;
     let mut admitter = Admitter::new(&store, Arc::clone(&lock));
     let mut committer = Committer::new(&store, lock, &meta)?;
     // A corrupt store, or one on a full disk, must still open.
@@ -209,24 +207,21 @@ impl Store {
     }
 
     fn read_only(dir: &Path, (env, tables): (Env, Tables)) -> Result<Self, OpenError> {
-        let options = Options::default();
         let map = Map::locate(&env, &tables)?;
-        Ok(Self::assemble(
+        let (store, _) = Self::assemble(
             dir,
             (env, tables, map),
-            options,
-            OwnUrls::Unknown,
+            Options::default(),
             SignedThrough::default(),
             true,
-        )?
-        .0)
+        )?;
+        Ok(store)
     }
 
     fn assemble(
         dir: &Path,
         (env, tables, map): (Env, Tables, Map),
         options: Options,
-        own_urls: OwnUrls,
         signed_through: SignedThrough,
         is_read_only: bool,
     ) -> Result<(Self, Meta), OpenError> {
@@ -243,7 +238,7 @@ impl Store {
             tables,
             keys,
             memtable: MemtableCell::new(memtable),
-            own_urls,
+            own_urls: if is_read_only { OwnUrls::Unknown } else { OwnUrls::new(&options.own_urls) },
             options,
             archived_authors: archive::ArchivedAuthors::default(),
             free_space: Mutex::default(),
