@@ -316,7 +316,7 @@ impl Store {
 
     /// The size of the data file, including free pages.
     pub fn file_bytes(&self) -> usize {
-        write::free_space::file_bytes(&self.0)
+        tables::env::file_bytes(&self.0.env)
     }
 
     /// The size to which the file can grow, within `map_bytes` and the disk.

@@ -24,7 +24,6 @@ use crate::Inner;
 use crate::deletion::{Version, is_vanished};
 use crate::error::{Damage, OpenError, ReadError};
 use crate::limits::READ_BATCH_EVENTS;
-use crate::memtable::batch::RemovedEvent;
 use crate::memtable::run::MemtableEntry;
 use crate::memtable::{Memtable, MemtableLookup};
 use crate::op_counters::Step;
@@ -89,15 +88,6 @@ impl<'s> Snapshot<'s> {
     /// Reads an event without verifying its checksum. `None` if it doesn't exist or was removed.
     pub fn get(&self, seq: Seq) -> Result<Option<EventRef<'_>>, ReadError> {
         Ok(self.stored(seq)?.map(|stored| stored.event))
-    }
-
-    /// Reads an event that was removed after this snapshot was taken, even if a request to vanish
-    /// had already hidden it. Its checksum is not verified.
-    pub(crate) fn get_removed(
-        &self,
-        removed: &RemovedEvent,
-    ) -> Result<Option<EventRef<'_>>, ReadError> {
-        Ok(self.get_including_vanished(removed.seq)?.map(|stored| stored.event))
     }
 
     pub(crate) fn stored(&self, seq: Seq) -> Result<Option<Stored<'_>>, ReadError> {

@@ -137,7 +137,7 @@ impl Writer {
     /// Compacts the index while idle, which speeds up later writes. Calls `poll` every few
     /// milliseconds, and returns its first message, or `None` once no work is left.
     pub fn merge_until<M>(&mut self, poll: impl FnMut() -> Option<M>) -> Option<M> {
-        self.committing.merge_until(poll)
+        self.committing.group.merge_until(&mut self.committing.committer, poll)
     }
 
     /// Flushes the memtable, so that the next open is fast. Skipping this loses no events.

@@ -351,7 +351,10 @@ impl Committer {
         }
         let Some(flush) = &mut self.flush else { return Ok(()) };
         let entries = match is_client_waiting {
-            true => flush.slice_entries(self.memtable, MemtableSize::of(&memtable), &inner.options),
+            true => {
+                let size = MemtableSize::of(&memtable);
+                size.entries_to_flush(self.memtable, flush.left, &inner.options)
+            }
             false if flush_all => FLUSH_ALL_KEYS,
             false => IDLE_MERGE_KEYS,
         };

@@ -111,11 +111,7 @@ fn used_bytes(inner: &Inner, txn: &RoTxn<'_>) -> Result<usize, heed::Error> {
 /// The maximum file size, limited by the map size and the free disk space.
 pub(crate) fn capacity(inner: &Inner) -> usize {
     let free = free_on_disk(&inner.dir).unwrap_or(usize::MAX);
-    inner.options.map_bytes.min(free.saturating_add(file_bytes(inner)))
-}
-
-pub(crate) fn file_bytes(inner: &Inner) -> usize {
-    env::file_bytes(&inner.env)
+    inner.options.map_bytes.min(free.saturating_add(env::file_bytes(&inner.env)))
 }
 
 /// How many entries a commit has space to merge. Input pages are only reusable two commits later.

@@ -51,7 +51,7 @@ pub(super) struct Merge {
     time_index_through: Option<TimeIndexEntry>,
     is_done: bool,
     /// The number of memtable entries left to write.
-    left: usize,
+    pub(super) left: usize,
     /// For a merge of all runs, the number of removed events whose stale entries it will drop.
     removed: Option<u64>,
 }
@@ -145,16 +145,6 @@ impl Merge {
 
     pub(super) fn is_done(&self) -> bool {
         self.is_done
-    }
-
-    /// How many entries to flush in this step, given the memtable's growth since `before`.
-    pub(super) fn slice_entries(
-        &self,
-        before: MemtableSize,
-        memtable: MemtableSize,
-        options: &Options,
-    ) -> usize {
-        memtable.entries_to_flush(before, self.left, options)
     }
 
     /// Returns a flush's additions to the `sums` table, sorted per run, and the number of events

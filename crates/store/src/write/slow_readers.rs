@@ -9,11 +9,11 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Instant;
 
-use super::free_space::file_bytes;
 use crate::Inner;
 use crate::limits::{LOW_DISK_RESERVE_FACTOR, SLOW_READER_POLL, SLOW_READER_WAIT_MAX};
 use crate::memtable::Epoch;
 use crate::system::free_on_disk;
+use crate::tables::env::file_bytes;
 
 #[derive(Default)]
 pub(super) struct SlowReaders {
@@ -47,7 +47,7 @@ impl SlowReaders {
     }
 
     fn is_disk_running_out(&mut self, inner: &Inner) -> bool {
-        let before = std::mem::replace(&mut self.file_bytes, file_bytes(inner));
+        let before = std::mem::replace(&mut self.file_bytes, file_bytes(&inner.env));
         let free_bytes_min = LOW_DISK_RESERVE_FACTOR * inner.free_space().reserve_bytes;
         self.file_bytes > before
             && free_on_disk(&inner.dir).is_some_and(|free| free < free_bytes_min)

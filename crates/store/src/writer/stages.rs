@@ -150,8 +150,9 @@ impl Changes {
     fn read(before: &Snapshot<'_>, admitted: &Admitted) -> Result<Self, ReadError> {
         let mut removed = Vec::with_capacity(admitted.removed.len());
         for one in admitted.removed.iter() {
-            if let Some(event) = before.get_removed(one)? {
-                removed.push((Event::from_stored(event), one.cause));
+            // A request to vanish may have hidden the event already. Its checksum is not verified.
+            if let Some(stored) = before.get_including_vanished(one.seq)? {
+                removed.push((Event::from_stored(stored.event), one.cause));
             }
         }
         Ok(Self { stored: Arc::clone(&admitted.stored), removed })
@@ -181,9 +182,5 @@ impl CommitStage {
             observer.committed(&stored, removed);
         }
         Ok(())
-    }
-
-    pub(super) fn merge_until<M>(&mut self, poll: impl FnMut() -> Option<M>) -> Option<M> {
-        self.group.merge_until(&mut self.committer, poll)
     }
 }
