@@ -13,7 +13,7 @@ use crate::tables::Tables;
 use crate::tables::env::Env;
 use crate::tables::keys::{KeyBuilder, Prefix, TimeIndexEntry};
 use crate::tables::meta::{self, Meta};
-use crate::tables::removed::Removed;
+use crate::tables::removed::{Removed, retain};
 use crate::tables::runs::{DiskRuns, RunEntry, RunMerger};
 
 /// A row is two tallies, for all events and for private ones: count, 8 bytes | id sum, 32 bytes.
@@ -304,20 +304,4 @@ fn disk_time_entries<'t>(
 ) -> Result<RunMerger<'t, TimeIndexEntry>, ReadError> {
     let runs = DiskRuns::read(tables, txn)?;
     RunMerger::forward(tables, txn, low.range_to(end), runs.ids(), [].into_iter())
-}
-
-/// [`Vec::retain`] with a condition that can fail.
-pub(crate) fn retain(
-    entries: &mut Vec<TimeIndexEntry>,
-    mut is_kept: impl FnMut(&TimeIndexEntry) -> Result<bool, ReadError>,
-) -> Result<(), ReadError> {
-    let mut result = Ok(());
-    entries.retain(|entry| match is_kept(entry) {
-        Ok(is_kept) => is_kept,
-        Err(error) => {
-            result = Err(error);
-            true
-        }
-    });
-    result
 }

@@ -10,11 +10,11 @@ use zeolite_proto::Seq;
 
 use super::Snapshot;
 use crate::accumulators::change::Change;
-use crate::accumulators::table::retain;
 use crate::accumulators::{Accumulators, Bucket, ItemKey, SumItem, Tallies, key_ranges};
 use crate::error::ReadError;
 use crate::op_counters::Step;
 use crate::tables::keys::{Group, IndexKey, TimeIndexEntry};
+use crate::tables::removed::retain;
 
 /// Caps preallocation, because a corrupt table may claim any count.
 const ENTRIES_RESERVED_MAX: usize = 4_096;

@@ -10,7 +10,7 @@ use crate::error::ReadError;
 use crate::limits::REFILL_KEYS_MAX;
 use crate::op_counters::Step;
 use crate::tables::keys::{Group, IndexKey};
-use crate::tables::removed::Removed;
+use crate::tables::removed::{Removed, retain};
 
 impl Snapshot<'_> {
     /// The set of removed events, including uncommitted removals.
@@ -112,13 +112,7 @@ impl RemovedEvents<'_> {
         entries: &mut Vec<T>,
         seq_of: impl Fn(&T) -> Seq,
     ) -> Result<(), ReadError> {
-        let mut kept = 0;
-        for at in 0..entries.len() {
-            entries[kept] = entries[at];
-            kept += usize::from(!self.contains(seq_of(&entries[at]))?);
-        }
-        entries.truncate(kept);
-        Ok(())
+        retain(entries, |entry| Ok(!self.contains(seq_of(entry))?))
     }
 }
 

@@ -94,3 +94,18 @@ impl<'t> Removed<'t> {
         Ok(bits)
     }
 }
+
+/// [`Vec::retain`] with a condition that can fail. After an error, `entries` must be discarded.
+#[inline]
+pub(crate) fn retain<T: Copy>(
+    entries: &mut Vec<T>,
+    mut is_kept: impl FnMut(&T) -> Result<bool, ReadError>,
+) -> Result<(), ReadError> {
+    let mut kept = 0;
+    for at in 0..entries.len() {
+        entries[kept] = entries[at];
+        kept += usize::from(is_kept(&entries[at])?);
+    }
+    entries.truncate(kept);
+    Ok(())
+}
