@@ -39,6 +39,13 @@ pub(crate) struct Plan {
     pub(crate) misses_before_replan: Option<u64>,
 }
 
+impl Plan {
+    /// A plan that reads no second index, and is never revised.
+    fn fixed(chosen: Dimension, considered: Vec<Considered>, feed: EntrySource) -> Self {
+        Self { chosen, considered, feed, second_groups: Vec::new(), misses_before_replan: None }
+    }
+}
+
 /// The kind classes that may hold events that match the filter and are visible to the viewer.
 pub(super) fn classes_of(filter: &Filter, viewer: &Viewer) -> Classes {
     match filter.kinds.as_deref() {
@@ -66,14 +73,7 @@ pub(crate) fn plan(
 ) -> Result<Plan, ReadError> {
     if filter.matches_nothing() || window.oldest > window.below.time() {
         let feed = EntrySource::Cursors(Merge::new(Vec::new()));
-        let (chosen, considered) = (Dimension::Nothing, Vec::new());
-        return Ok(Plan {
-            chosen,
-            considered,
-            feed,
-            second_groups: Vec::new(),
-            misses_before_replan: None,
-        });
+        return Ok(Plan::fixed(Dimension::Nothing, Vec::new(), feed));
     }
     let ids = filter.ids.as_deref().map(<[_]>::len);
     let wanted = limit.unwrap_or(ASSUMED_LIMIT).clamp(1, ASSUMED_LIMIT) as f64;
@@ -151,14 +151,7 @@ fn by_ids(count: usize, mut considered: Vec<Considered>) -> Plan {
     let estimate = Estimate { looks: count as u64, is_exact: true, cost_us: cost_by_ids(count) };
     let one = Considered { dimension: Dimension::Ids, groups: count, estimate: Some(estimate) };
     considered.insert(0, one);
-    let feed = EntrySource::Ids(0, Vec::new());
-    Plan {
-        chosen: Dimension::Ids,
-        considered,
-        feed,
-        second_groups: Vec::new(),
-        misses_before_replan: None,
-    }
+    Plan::fixed(Dimension::Ids, considered, EntrySource::Ids(0, Vec::new()))
 }
 
 fn considered((candidate, estimate): (&Candidate<'_>, &Option<Estimate>)) -> Considered {
