@@ -24,10 +24,7 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
 pub fn create_private_file(path: &Path) -> io::Result<File> {
     // Remove any leftover, as it would keep its mode. `create_new` catches a failure.
     let _there_is_none = std::fs::remove_file(path);
-    let mut options = OpenOptions::new();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    let file = options.write(true).create_new(true).open(path)?;
+    let file = private_file().create_new(true).open(path)?;
     inherit_owner(path);
     Ok(file)
 }
