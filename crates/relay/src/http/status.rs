@@ -35,27 +35,20 @@ pub struct RelayStatus {
     pub mirrors: Vec<MirrorSummary>,
     /// The causes of the warning-level `problems`, such as limits that are too high for the
     /// machine, or a mirror that uploads members-only events.
-    #[serde(default)]
     pub warnings: Vec<String>,
     /// Who may read and write.
     pub access: AccessSummary,
     /// Settings whose value in the configuration file differs from the running value.
-    #[serde(default)]
     pub unapplied_settings: Vec<String>,
     /// Why the relay would fail to start with the current configuration file, if it would.
-    #[serde(default)]
     pub config_error: Option<String>,
     /// Rejections by write policy plugins since the process started, most frequent first.
-    #[serde(default)]
     pub policy_refusals: Vec<PolicyRefusal>,
     /// The current problems: errors first, then warnings.
-    #[serde(default)]
     pub problems: Vec<Problem>,
     /// With a size limit, the age in seconds of the oldest evictable event, ignoring the oldest 1%.
-    #[serde(default)]
     pub history_s: Option<u64>,
     /// The size limit in force, and its use. `None` without a limit.
-    #[serde(default)]
     pub size_limit: Option<SizeUsage>,
     retention: Vec<ReportedRule>,
 }

@@ -29,31 +29,23 @@ pub struct MirrorSummary {
     pub stored: u64,
     pub sent: u64,
     /// The number of downloaded events that the local rules or a plugin rejected.
-    #[serde(default)]
     pub refused_down: u64,
     /// The number of uploads that `up_plugin` or the upstream rejected.
-    #[serde(default)]
     pub refused_up: u64,
     /// The estimated time until uploads finish, while an upstream is rate-limiting them.
-    #[serde(default)]
     pub seconds_left: Option<u64>,
     pub last_trouble: Option<String>,
     /// Why the latest sync pass is incomplete. Each entry includes advice.
     pub missing: Vec<String>,
     /// Describes events that a restore withholds from upload, or would. Each entry includes advice.
-    #[serde(default)]
     pub held_back: Vec<String>,
     /// Describes events that even a complete mirror doesn't receive. Each entry includes advice.
-    #[serde(default)]
     pub notes: Vec<String>,
     /// `None` unless the mirror is a collector.
-    #[serde(default)]
     pub collector: Option<CollectorSummary>,
     /// Configured upstreams first, then discovered ones ordered by how many people use them.
-    #[serde(default)]
     pub upstreams: Vec<UpstreamSummary>,
     /// Whether the mirror uploads events as they arrive, but none that were stored before.
-    #[serde(default)]
     pub uploads_live_only: bool,
 }
 
@@ -253,19 +245,7 @@ fn truncate_reason(reason: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-
-    #[test]
-    fn summary_of_a_release_without_upstreams_is_read() {
-        let old = json!({
-            "name": "a", "state": "from a: live", "stored": 1, "sent": 0, "last_trouble": null,
-            "missing": [],
-        });
-        let summary: MirrorSummary = serde_json::from_value(old).expect("it is a summary");
-        assert!(summary.upstreams.is_empty() && summary.collector.is_none());
-    }
 
     #[test]
     fn long_reason_is_cut_between_characters() {
