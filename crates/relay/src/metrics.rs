@@ -322,14 +322,18 @@ impl Series for LabelledMetric {
     }
 }
 
-pub(crate) struct GaugeFactory {
-    recorder: Arc<PrometheusRecorder>,
-    name: LabelledMetric,
+/// A gauge that is set to NaN on drop. Series can't be deleted, and NaN fires no alert.
+pub(crate) struct ScopedGauge(Gauge);
+
+impl ScopedGauge {
+    pub(crate) fn set(&self, value: f64) {
+        self.0.set(value);
+    }
 }
 
-impl GaugeFactory {
-    pub(crate) fn make(&self, labels: &[(&'static str, &str)]) -> Gauge {
-        self.recorder.register_gauge(&self.name.key(labels), &METADATA)
+impl Drop for ScopedGauge {
+    fn drop(&mut self) {
+        self.set(f64::NAN);
     }
 }
 
@@ -380,9 +384,12 @@ impl Metrics {
         self.recorder.register_gauge(&name.key(labels), &METADATA)
     }
 
-    /// Returns a factory for this metric's gauges, for labels that are only known later.
-    pub(crate) fn gauges(&self, name: &LabelledMetric) -> GaugeFactory {
-        GaugeFactory { recorder: Arc::clone(&self.recorder), name: LabelledMetric(name.0) }
+    pub(crate) fn scoped_gauge(
+        &self,
+        name: &LabelledMetric,
+        labels: &[(&'static str, &str)],
+    ) -> ScopedGauge {
+        ScopedGauge(self.gauge(name, labels))
     }
 
     /// Records the outcome and write latency of an event that went through the ingest queue.

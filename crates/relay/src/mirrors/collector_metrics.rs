@@ -1,22 +1,23 @@
 //! Collector metrics. Discovered relays never appear in labels, as untrusted users choose them.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
-use metrics::{Counter, Gauge};
+use metrics::Counter;
 use zeolite_mirror::{Collection, PersonState, UpstreamState};
 
-use crate::metrics::{GaugeFactory, Metrics};
+use crate::metrics::{Metrics, ScopedGauge};
 
 pub(super) struct CollectorMetrics {
-    upstreams: Vec<(UpstreamState, Gauge)>,
+    upstreams: Vec<(UpstreamState, ScopedGauge)>,
     name: String,
     /// One gauge per configured upstream that has ever been unreadable, by URL.
-    unreadable_upstreams: HashMap<String, Gauge>,
-    unreadable_upstream_factory: GaugeFactory,
-    people: Gauge,
-    unreadable_people: Gauge,
-    unread_follows: Gauge,
-    sockets: Gauge,
+    unreadable_upstreams: HashMap<String, ScopedGauge>,
+    metrics: Arc<Metrics>,
+    people: ScopedGauge,
+    unreadable_people: ScopedGauge,
+    unread_follows: ScopedGauge,
+    sockets: ScopedGauge,
     bytes_down: Counter,
     bytes_up: Counter,
     /// Bytes already added to the counters. We add deltas, because counters survive reloads.
@@ -26,22 +27,24 @@ pub(super) struct CollectorMetrics {
 
 impl CollectorMetrics {
     /// `counted` holds the totals already reported under the collector's previous name, if any.
-    pub(super) fn new(metrics: &Metrics, name: &str, counted: Option<&Collection>) -> Self {
+    pub(super) fn new(metrics: &Arc<Metrics>, name: &str, counted: Option<&Collection>) -> Self {
         let mirror = ("mirror", name);
         let by_state = |state: &UpstreamState| {
-            (*state, metrics.gauge(&metrics.mirror_upstreams, &[mirror, ("state", state.name())]))
+            let labels = [mirror, ("state", state.name())];
+            (*state, metrics.scoped_gauge(&metrics.mirror_upstreams, &labels))
         };
         let bytes = |way| metrics.counter(&metrics.mirror_bytes, &[mirror, ("direction", way)]);
-        let unread = |who| metrics.gauge(&metrics.mirror_people_unread, &[mirror, ("who", who)]);
+        let unread =
+            |who| metrics.scoped_gauge(&metrics.mirror_people_unread, &[mirror, ("who", who)]);
         Self {
             name: name.to_owned(),
             unreadable_upstreams: HashMap::new(),
-            unreadable_upstream_factory: metrics.gauges(&metrics.mirror_upstream_unread),
+            metrics: Arc::clone(metrics),
             unreadable_people: unread("named"),
             unread_follows: unread("follows"),
             upstreams: UpstreamState::ALL.iter().map(by_state).collect(),
-            people: metrics.gauge(&metrics.mirror_people, &[mirror]),
-            sockets: metrics.gauge(&metrics.mirror_sockets, &[mirror]),
+            people: metrics.scoped_gauge(&metrics.mirror_people, &[mirror]),
+            sockets: metrics.scoped_gauge(&metrics.mirror_sockets, &[mirror]),
             bytes_down: bytes("down"),
             bytes_up: bytes("up"),
             reported_bytes_down: counted.map_or(0, |collection| collection.bytes_received),
@@ -73,21 +76,11 @@ impl CollectorMetrics {
         for url in &unread {
             let labels = [("mirror", self.name.as_str()), ("upstream", url)];
             let gauge = self.unreadable_upstreams.entry((*url).to_owned());
-            gauge.or_insert_with(|| self.unreadable_upstream_factory.make(&labels));
+            let series = &self.metrics.mirror_upstream_unread;
+            gauge.or_insert_with(|| self.metrics.scoped_gauge(series, &labels));
         }
         for (url, gauge) in &self.unreadable_upstreams {
             gauge.set(f64::from(unread.contains(url.as_str())));
-        }
-    }
-}
-
-/// Series cannot be unregistered, so set the gauges to NaN instead.
-impl Drop for CollectorMetrics {
-    fn drop(&mut self) {
-        let by_state = self.upstreams.iter().map(|(_, gauge)| gauge);
-        let others = [&self.people, &self.unreadable_people, &self.unread_follows, &self.sockets];
-        for gauge in by_state.chain(self.unreadable_upstreams.values()).chain(others) {
-            gauge.set(f64::NAN);
         }
     }
 }

@@ -15,6 +15,7 @@
 //! dropped then too, because its cached event state is only valid for the open store.
 
 use std::mem;
+use std::sync::Arc;
 
 use anyhow::Context;
 use tokio::runtime::{Handle, Runtime};
@@ -228,7 +229,7 @@ impl MirrorSet {
         RunningMirror { identity: setup.identity.clone(), status, link, run, watcher }
     }
 
-    fn spawn_watcher(&self, status: &MirrorStatus, metrics: &Metrics) -> Task {
+    fn spawn_watcher(&self, status: &MirrorStatus, metrics: &Arc<Metrics>) -> Task {
         let watching = status.clone().watch(metrics);
         let stop = CancellationToken::new();
         self.spawn(stop.clone(), async move {

@@ -1,15 +1,15 @@
 //! Reports a mirror's progress in the metrics and the log.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use metrics::Gauge;
 use tokio::sync::watch;
 use zeolite_mirror::{Cause, Counts, Direction, Finding, Phase, Progress, Settings, UpstreamState};
 
 use super::collector_metrics::CollectorMetrics;
 use crate::limits::COLLECTOR_WARNING_PERIOD;
-use crate::metrics::{GaugeFactory, Metrics};
+use crate::metrics::{Metrics, ScopedGauge};
 
 /// A running mirror's settings and its latest progress.
 #[derive(Clone)]
@@ -18,21 +18,12 @@ pub struct MirrorStatus {
     pub progress: watch::Receiver<Progress>,
 }
 
-/// Sets a removed mirror's gauges to NaN on drop. Series can't be deleted, and NaN fires no alert.
-struct MirrorGauges([Gauge; 4]);
-
-impl Drop for MirrorGauges {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|gauge| gauge.set(f64::NAN));
-    }
-}
-
 /// Reports a mirror's findings (diagnostics) in the metrics and the log.
 struct FindingsReporter {
     name: String,
-    gauge_factory: GaugeFactory,
+    metrics: Arc<Metrics>,
     /// One gauge per `(cause, is_failure)`.
-    gauges: HashMap<(&'static str, bool), Gauge>,
+    gauges: HashMap<(&'static str, bool), ScopedGauge>,
     /// When each finding was logged. Recurring failures are logged again, other findings only once.
     logged: HashMap<(&'static str, bool), Instant>,
     /// The minimum time between log lines for a recurring failure.
@@ -54,10 +45,8 @@ impl FindingsReporter {
             let (mirror, cause) = (&*self.name, finding.cause.name());
             let severity = if *is_failure { "failure" } else { "note" };
             let labels = [("mirror", mirror), ("cause", cause), ("severity", severity)];
-            self.gauges
-                .entry(key(finding))
-                .or_insert_with(|| self.gauge_factory.make(&labels))
-                .set(*count as f64);
+            let register = || self.metrics.scoped_gauge(&self.metrics.mirror_findings, &labels);
+            self.gauges.entry(key(finding)).or_insert_with(register).set(*count as f64);
             // Don't log a finished mirror's findings, which appear in its summary.
             if is_final || self.logged.contains_key(&key(finding)) {
                 continue;
@@ -71,12 +60,6 @@ impl FindingsReporter {
                 tracing::info!(mirror, cause, advice, "a mirror notes: {what}");
             }
         }
-    }
-}
-
-impl Drop for FindingsReporter {
-    fn drop(&mut self) {
-        self.gauges.values().for_each(|gauge| gauge.set(f64::NAN));
     }
 }
 
@@ -122,18 +105,18 @@ impl MirrorStatus {
 
     /// Registers the mirror's metrics, and returns a future that updates them and logs phase
     /// changes until it is dropped.
-    pub fn watch(mut self, metrics: &Metrics) -> impl Future<Output = ()> + Send + use<> {
+    pub fn watch(mut self, metrics: &Arc<Metrics>) -> impl Future<Output = ()> + Send + use<> {
         let mirror = ("mirror", &*self.settings.name);
         let [connected, live] = [&metrics.mirror_connected, &metrics.mirror_live]
-            .map(|series| metrics.gauge(series, &[mirror]));
-        let [waiting_down, waiting_up] = ["down", "up"]
-            .map(|way| metrics.gauge(&metrics.mirror_waiting, &[mirror, ("direction", way)]));
+            .map(|series| metrics.scoped_gauge(series, &[mirror]));
+        let [waiting_down, waiting_up] = ["down", "up"].map(|way| {
+            metrics.scoped_gauge(&metrics.mirror_waiting, &[mirror, ("direction", way)])
+        });
         let [connections, rounds] = [&metrics.mirror_connections, &metrics.mirror_rounds]
             .map(|series| metrics.counter(series, &[mirror]));
         let events = Counts::default().outcomes().map(|(outcome, _)| {
             metrics.counter(&metrics.mirror_events, &[mirror, ("outcome", outcome)])
         });
-        let gauges = MirrorGauges([connected, live, waiting_down, waiting_up]);
         let is_collector = self.settings.is_collector();
         let mut collector = is_collector.then(|| {
             let progress = self.progress.borrow();
@@ -141,7 +124,7 @@ impl MirrorStatus {
         });
         let mut findings = FindingsReporter {
             name: self.settings.name.clone(),
-            gauge_factory: metrics.gauges(&metrics.mirror_findings),
+            metrics: Arc::clone(metrics),
             gauges: HashMap::new(),
             logged: HashMap::new(),
             relog_interval: if is_collector { COLLECTOR_WARNING_PERIOD } else { Duration::ZERO },
@@ -150,7 +133,6 @@ impl MirrorStatus {
         let mut counted = self.progress.borrow().counts.clone();
         async move {
             let (mut last, mut has_warned) = (Phase::default(), false);
-            let [connected, live, waiting_down, waiting_up] = &gauges.0;
             loop {
                 let progress = self.progress.borrow_and_update().clone();
                 connected.set(f64::from(is_connected(&progress)));
