@@ -34,9 +34,11 @@ use crate::server::Core;
 /// Spawns a mirror that runs while the core is serving. It shares a [`Pool`] and the `[upstreams]`
 /// budget with the core's other mirrors.
 pub fn start(core: &Core, settings: &Settings) -> anyhow::Result<MirrorStatus> {
-    warn_of_upload(core.config(), settings);
+    if let Some(warning) = upload_warning(core.config(), settings) {
+        tracing::warn!("{warning}");
+    }
     let target = Target::Store(MirroredStore::new(core, settings));
-    let (mirror, status) = mirror(settings.clone(), target, None)?;
+    let (mirror, status) = mirror_into(settings.clone(), target, None)?;
     core.spawn(status.clone().watch(&core.app().metrics));
     let stopping = core.stopping().clone();
     let serving = core.serving.clone();
@@ -50,15 +52,6 @@ pub fn start(core: &Core, settings: &Settings) -> anyhow::Result<MirrorStatus> {
 }
 
 /// Builds a mirror and its status handle. `ca` is a file of additional CA certificates to trust.
-pub fn mirror(
-    settings: Settings,
-    target: Target<MirroredStore>,
-    ca: Option<&Path>,
-) -> anyhow::Result<(Mirror<MirroredStore>, MirrorStatus)> {
-    mirror_into(settings, target, ca)
-}
-
-/// Like [`mirror`], for any type of local store.
 pub fn mirror_into<S>(
     settings: Settings,
     target: Target<S>,
@@ -116,12 +109,6 @@ pub(crate) fn describe(table: &Settings) -> String {
     }
     parts.sort();
     parts.join(" ")
-}
-
-fn warn_of_upload(config: &Config, mirror: &Settings) {
-    if let Some(warning) = upload_warning(config, mirror) {
-        tracing::warn!("{warning}");
-    }
 }
 
 /// Runs a relay's mirror, and logs an error if it ends before `stop` is cancelled.
