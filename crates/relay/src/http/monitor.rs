@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -73,20 +74,20 @@ impl Monitor {
             };
             let monitor = self.clone();
             tokio::spawn(async move {
-                monitor.serve_socket(socket).await;
+                monitor.serve_socket(socket, MONITOR_REQUEST_TIMEOUT).await;
                 drop(permit);
             });
         }
     }
 
-    async fn serve_socket(&self, socket: TcpStream) {
+    pub(super) async fn serve_socket(&self, socket: TcpStream, time_max: Duration) {
         let service =
             service_fn(|request| async move { Ok::<_, Infallible>(self.respond(&request)) });
         let connection = http1::Builder::new()
             .keep_alive(false)
             .max_buf_size(HTTP_BUFFER_BYTES_MAX)
             .serve_connection(TokioIo::new(socket), service);
-        _ = timeout(MONITOR_REQUEST_TIMEOUT, connection).await;
+        _ = timeout(time_max, connection).await;
     }
 
     pub(super) fn respond(&self, request: &Request<Incoming>) -> HttpResponse {

@@ -1,13 +1,9 @@
 //! Handles sockets beyond the connection limit: logs the rejections, but still serves `/health`.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
@@ -108,14 +104,7 @@ pub(super) async fn serve(
             timeout(OVERFLOW_REQUEST_TIMEOUT, socket.write_all(UNAVAILABLE_RESPONSE)).await;
         return;
     }
-    let monitor = &http.monitor;
-    let service =
-        service_fn(|request| async move { Ok::<_, Infallible>(monitor.respond(&request)) });
-    let connection = http1::Builder::new()
-        .keep_alive(false)
-        .max_buf_size(HTTP_BUFFER_BYTES_MAX)
-        .serve_connection(TokioIo::new(socket), service);
-    let _client_is_slow = timeout(OVERFLOW_REQUEST_TIMEOUT, connection).await;
+    http.monitor.serve_socket(socket, OVERFLOW_REQUEST_TIMEOUT).await;
 }
 
 async fn is_health_request(socket: &TcpStream) -> bool {
