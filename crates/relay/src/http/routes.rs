@@ -66,7 +66,7 @@ pub(super) async fn serve(
                     handle_node_request(http, request).await
                 } else if let Some(code) = previewed_code(http, &request) {
                     let client = http.config.clients.client_ip(address, request.headers());
-                    handle_invite_preview(http, code, client).await
+                    respond_blocking(http, move |http| invite_preview(http, &code, client)).await
                 } else {
                     let response = route(app, http, address, &mut request, guard, upgrading);
                     if let Some(limit) = send_limit(app, http, address, &request) {
@@ -163,6 +163,16 @@ fn is_admin_request(http: &HttpState, request: &Request<Incoming>) -> bool {
         && media_type.eq_ignore_ascii_case(admin::MEDIA_TYPE)
 }
 
+/// Runs a handler that may block on the disk or on other nodes.
+async fn respond_blocking(
+    http: &Arc<HttpState>,
+    handler: impl FnOnce(&HttpState) -> HttpResponse + Send + 'static,
+) -> HttpResponse {
+    let http = Arc::clone(http);
+    let response = tokio::task::spawn_blocking(move || handler(&http)).await;
+    response.unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n"))
+}
+
 async fn handle_admin_request(
     http: &Arc<HttpState>,
     peer: IpAddr,
@@ -172,23 +182,18 @@ async fn handle_admin_request(
     let origin = admin::HttpOrigin { peer, client };
     let token = request.headers().get(header::AUTHORIZATION);
     let token = token.and_then(|value| value.to_str().ok()).map(str::to_owned);
-    let body = Limited::new(request.into_body(), ADMIN_BODY_BYTES_MAX).collect().await;
-    let Ok(body) = body.map(|body| body.to_bytes()) else {
+    let Ok(body) = Limited::new(request.into_body(), ADMIN_BODY_BYTES_MAX).collect().await else {
         return with_cors(text(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large\n"));
     };
-    let state = Arc::clone(http);
-    // Admin requests block on disk writes.
-    let done = tokio::task::spawn_blocking(move || {
-        state.admin.handle_http(token.as_deref(), &body, origin)
-    });
-    let Ok((status, body)) = done.await else {
-        return text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n");
+    let handler = move |http: &HttpState| {
+        let (status, body) = http.admin.handle_http(token.as_deref(), &body.to_bytes(), origin);
+        // 200 implies an authenticated administrator, so it is safe to include the problems.
+        let body = if status == StatusCode::OK { with_problems(http, body) } else { body };
+        let mut response = content("application/json", body.into());
+        *response.status_mut() = status;
+        with_connection_close(with_cors(response))
     };
-    // 200 implies an authenticated administrator, so it is safe to include the problems.
-    let body = if status == StatusCode::OK { with_problems(http, body) } else { body };
-    let mut response = content("application/json", body.into());
-    *response.status_mut() = status;
-    with_connection_close(with_cors(response))
+    respond_blocking(http, handler).await
 }
 
 /// Adds the current problems to a NIP-86 response, so that the admin UI needs no extra signature for them.
@@ -211,17 +216,8 @@ fn previewed_code(http: &HttpState, request: &Request<Incoming>) -> Option<Strin
     is_meant.then(|| percent_decode(escaped.as_bytes()).decode_utf8_lossy().into_owned())
 }
 
-async fn handle_invite_preview(
-    http: &Arc<HttpState>,
-    code: String,
-    client: IpAddr,
-) -> HttpResponse {
-    let state = Arc::clone(http);
-    let preview =
-        tokio::task::spawn_blocking(move || state.admin.preview_invitation(&code, client));
-    let Ok(preview) = preview.await else {
-        return text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n");
-    };
+fn invite_preview(http: &HttpState, code: &str, client: IpAddr) -> HttpResponse {
+    let preview = http.admin.preview_invitation(code, client);
     let mut response = content("application/json", preview.to_string().into());
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     with_connection_close(response)
@@ -237,14 +233,11 @@ async fn handle_node_request(http: &Arc<HttpState>, request: Request<Incoming>) 
     let Ok(body) = Limited::new(request.into_body(), ADMIN_BODY_BYTES_MAX).collect().await else {
         return text(StatusCode::PAYLOAD_TOO_LARGE, "the request is too large\n");
     };
-    let state = Arc::clone(http);
-    match tokio::task::spawn_blocking(move || state.admin.handle_node_request(&body.to_bytes()))
-        .await
-    {
-        Ok(Some(response)) => content("application/octet-stream", response.into()),
-        Ok(None) => forbidden_response(),
-        Err(_) => text(StatusCode::INTERNAL_SERVER_ERROR, "the request failed\n"),
-    }
+    let handler = move |http: &HttpState| match http.admin.handle_node_request(&body.to_bytes()) {
+        Some(response) => content("application/octet-stream", response.into()),
+        None => forbidden_response(),
+    };
+    respond_blocking(http, handler).await
 }
 
 fn wants_nip11(headers: &HeaderMap) -> bool {
