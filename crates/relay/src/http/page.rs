@@ -25,7 +25,6 @@ use zeolite_proto::Kind;
 use self::about::{About, EMBEDDED_IMAGES};
 use self::activity::ActivityView;
 pub(super) use self::event_count::EventCountCache;
-use self::invitation_form::InvitationForm;
 use self::scripts::{LIBRARY, Library, STYLE, Script};
 use super::{HttpResponse, HttpState, content, nip11, paths};
 use crate::config::{Config, RelayConfig};
@@ -48,7 +47,7 @@ struct Page<'a> {
     nips: Vec<(String, String)>,
     activity: ActivityView,
     notes: Notes,
-    invitation_form: InvitationForm,
+    invitation_lifetimes: Vec<invitation_form::Lifetime>,
     /// Whether this relay carries NIP-46 traffic, which uses non-member keys, for the web UI.
     carries_signers: bool,
     script: &'a str,
@@ -135,7 +134,7 @@ fn document<B>(app: &AppState, http: &HttpState, request: &Request<B>) -> HttpRe
         nips: nips.iter().map(|&nip| (format!("{nip:02}"), nip_url(nip))).collect(),
         activity: ActivityView::new(app, http),
         notes: Notes::new(config),
-        invitation_form: InvitationForm::new(config),
+        invitation_lifetimes: invitation_form::lifetimes(config),
         carries_signers: !policy.rules.authors_only
             || config.auth.members_only
             || config.invites.enabled,

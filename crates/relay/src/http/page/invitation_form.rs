@@ -8,10 +8,6 @@ use crate::config::Config;
 /// An hour, a day, a week and a month.
 const LIFETIMES_S: [u64; 4] = [3_600, 86_400, 7 * 86_400, 30 * 86_400];
 
-pub(super) struct InvitationForm {
-    pub(super) lifetimes: Vec<Lifetime>,
-}
-
 pub(super) struct Lifetime {
     /// Empty for a code that never expires.
     pub(super) seconds: String,
@@ -19,15 +15,13 @@ pub(super) struct Lifetime {
     pub(super) is_default: bool,
 }
 
-impl InvitationForm {
-    pub(super) fn new(config: &Config) -> Self {
-        let default_s = config.invites.age_s_max;
-        let limited: BTreeSet<u64> = LIFETIMES_S.into_iter().chain(default_s).collect();
-        let lifetimes = limited.into_iter().map(Some).chain([None]).map(|seconds| Lifetime {
-            seconds: seconds.map(|seconds| seconds.to_string()).unwrap_or_default(),
-            text: seconds.map_or_else(|| "Any time".to_owned(), format_duration),
-            is_default: seconds == default_s,
-        });
-        Self { lifetimes: lifetimes.collect() }
-    }
+pub(super) fn lifetimes(config: &Config) -> Vec<Lifetime> {
+    let default_s = config.invites.age_s_max;
+    let limited: BTreeSet<u64> = LIFETIMES_S.into_iter().chain(default_s).collect();
+    let lifetimes = limited.into_iter().map(Some).chain([None]).map(|seconds| Lifetime {
+        seconds: seconds.map(|seconds| seconds.to_string()).unwrap_or_default(),
+        text: seconds.map_or_else(|| "Any time".to_owned(), format_duration),
+        is_default: seconds == default_s,
+    });
+    lifetimes.collect()
 }
