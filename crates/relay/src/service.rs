@@ -156,8 +156,8 @@ impl<'a> Service<'a> {
         let hangups = runtime.block_on(async { signal(SignalKind::hangup()) })?;
         let crash_marker = CrashMarker::watch(&resolved.config.db);
         let has_store = resolved.config.db.join(zeolite_store::DATA_FILE).exists();
-        let long_start = (has_store && predecessor.is_none())
-            .then(|| systemd::StartTimeoutExtender::begin(&runtime));
+        let long_start =
+            (has_store && predecessor.is_none()).then(|| systemd::extend_start_timeout(&runtime));
         // Skip the check during an upgrade: the store is in use, and clients would have to wait.
         if predecessor.is_none() {
             store_loan::await_return(&resolved.config.db);

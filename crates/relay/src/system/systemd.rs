@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Runtime;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::identity::as_root;
 
@@ -20,32 +20,21 @@ const PROGRESS_PERIOD: Duration = Duration::from_secs(2);
 /// Minimum CPU time per period that counts as progress: about a hundred reads from a slow disk.
 const PROGRESS_CPU_TIME_MIN: Duration = Duration::from_millis(1);
 
-/// A guard that keeps extending systemd's start timeout while the process is using CPU time. This
-/// covers slow work on a large store, such as a check, a migration, or rebuilding fingerprints and
-/// sizes. A hung start still times out.
-pub(crate) struct StartTimeoutExtender(JoinHandle<()>);
-
-impl StartTimeoutExtender {
-    /// `None` without systemd.
-    pub(crate) fn begin(runtime: &Runtime) -> Option<Self> {
-        std::env::var_os(NOTIFY_SOCKET_VARIABLE)?;
-        notify(STILL_STARTING);
-        Some(Self(runtime.spawn(async {
-            loop {
-                let before = cpu_time();
-                tokio::time::sleep(PROGRESS_PERIOD).await;
-                if cpu_time() >= before + PROGRESS_CPU_TIME_MIN {
-                    notify(STILL_STARTING);
-                }
+/// Keeps extending systemd's start timeout while the process is using CPU time, until the result is
+/// dropped. This covers slow work on a large store, such as a check, a migration, or rebuilding
+/// fingerprints and sizes. A hung start still times out. `None` without systemd.
+pub(crate) fn extend_start_timeout(runtime: &Runtime) -> Option<AbortOnDropHandle<()>> {
+    std::env::var_os(NOTIFY_SOCKET_VARIABLE)?;
+    notify(STILL_STARTING);
+    Some(AbortOnDropHandle::new(runtime.spawn(async {
+        loop {
+            let before = cpu_time();
+            tokio::time::sleep(PROGRESS_PERIOD).await;
+            if cpu_time() >= before + PROGRESS_CPU_TIME_MIN {
+                notify(STILL_STARTING);
             }
-        })))
-    }
-}
-
-impl Drop for StartTimeoutExtender {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+        }
+    })))
 }
 
 /// The total CPU time used by all threads of this process.
