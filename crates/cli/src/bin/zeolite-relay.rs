@@ -6,7 +6,7 @@ use zeolite_cli::commands;
 use zeolite_relay::cli::crash::Allocator;
 
 #[global_allocator]
-static ALLOCATOR: Allocator = Allocator::SYSTEM;
+static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
     commands::main()

@@ -9,13 +9,7 @@ static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 
 /// A wrapper around the system allocator. Install it as the global allocator, so that
 /// [`explain`](super::explain) can distinguish running out of memory from corruption.
-#[non_exhaustive]
 pub struct Allocator;
-
-impl Allocator {
-    /// The value for a `#[global_allocator]`.
-    pub const SYSTEM: Self = Self;
-}
 
 pub(super) fn has_failed() -> bool {
     HAS_FAILED.load(Ordering::Relaxed)
