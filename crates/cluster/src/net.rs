@@ -76,11 +76,9 @@ pub trait LocalNode: Send + Sync {
     fn now(&self) -> Timestamp;
 
     /// Whether this node may serve a message's events. `readers` is the value that the publisher
-    /// passed to [`StreamWorker::with_readers`]. If false, a message with a `position` is retried;
+    /// passed to [`StreamWorker::new`]. If false, a message with a `position` is retried;
     /// one without (ephemeral, or the low-latency copy of a stream message) is dropped.
-    fn may_serve(&self, _readers: Option<&str>, _position: Option<&StreamPosition>) -> bool {
-        true
-    }
+    fn may_serve(&self, readers: Option<&str>, position: Option<&StreamPosition>) -> bool;
 }
 
 /// A completion handle for a queued event. It is confirmed when the stream acknowledges the event,
@@ -128,7 +126,7 @@ pub struct StreamWorker<T> {
     /// The node's name in NATS.
     name: String,
     /// The value of the header [`READERS_HEADER`].
-    readers: Option<String>,
+    readers: String,
     queue: Arc<PublishQueue<T>>,
     state: watch::Sender<NodeState>,
     client: OnceCell<Client>,
@@ -140,9 +138,11 @@ pub struct StreamWorker<T> {
 }
 
 impl<T: Ticket> StreamWorker<T> {
+    /// `readers` is one line that says who may read the published messages.
     pub fn new(
         servers: Servers,
         node: &str,
+        readers: String,
         queue: Arc<PublishQueue<T>>,
         state: watch::Sender<NodeState>,
     ) -> Self {
@@ -151,7 +151,7 @@ impl<T: Ticket> StreamWorker<T> {
         Self {
             servers,
             name,
-            readers: None,
+            readers,
             queue,
             state,
             client,
@@ -159,12 +159,6 @@ impl<T: Ticket> StreamWorker<T> {
             lost_replicas,
             caught_up_at,
         }
-    }
-
-    /// Adds a header to each published message. `readers` is one line that says who may read it.
-    #[must_use]
-    pub fn with_readers(self, readers: String) -> Self {
-        Self { readers: Some(readers), ..self }
     }
 
     /// Publishes queued events. Keeps running after `stopping`, so that the last ones get an `OK`.
@@ -219,11 +213,8 @@ impl<T: Ticket> StreamWorker<T> {
         let mut responses =
             client.subscribe(format!("{inbox}.*")).await.map_err(unavailable_error)?;
         let mut headers = HeaderMap::new();
-        let mut overhead_bytes = MESSAGE_OVERHEAD_BYTES;
-        if let Some(readers) = &self.readers {
-            headers.insert(READERS_HEADER, readers.as_str());
-            overhead_bytes += readers.len();
-        }
+        headers.insert(READERS_HEADER, self.readers.as_str());
+        let overhead_bytes = MESSAGE_OVERHEAD_BYTES + self.readers.len();
         loop {
             // Publish only while connected, or the client would buffer messages indefinitely.
             while client.connection_state() == State::Connected {

@@ -166,8 +166,8 @@ impl Node {
             makes_public: config.auth.make_public,
             is_stream_blocked: AtomicBool::new(false),
             stream: stream.map(|(servers, queue)| {
-                let worker = StreamWorker::new(servers, address.authority(), queue, state.clone());
-                Arc::new(worker.with_readers(label))
+                let name = address.authority();
+                Arc::new(StreamWorker::new(servers, name, label, queue, state.clone()))
             }),
             state,
             sharding: CollectorSharding::new(&config.mirror, Arc::clone(&core.inherited().roster)),
