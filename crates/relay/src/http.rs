@@ -152,7 +152,7 @@ fn warn_of_overridden_info(info: &RelayConfig, moderation: &Moderation) {
 
 /// The URLs accepted in NIP-42 and NIP-98 auth events: `relay.urls`, or if that is empty, the
 /// listen address and its localhost aliases.
-pub(crate) fn own_urls(config: &Config, addr: SocketAddr) -> Vec<String> {
+fn own_urls(config: &Config, addr: SocketAddr) -> Vec<String> {
     let urls = config.relay.urls.iter().filter_map(|url| normalise_relay_url(url));
     let urls: Vec<_> = urls.collect();
     if urls.is_empty() { config.local_urls(addr) } else { urls }

@@ -8,7 +8,6 @@ use tokio_util::sync::CancellationToken;
 use super::{Loader, Service};
 use crate::config::{Config, Resolved};
 use crate::http::accept::listen;
-use crate::http::own_urls;
 
 pub(super) const NO_UPGRADE_ERROR: &str =
     "a temporary relay cannot be upgraded, since its store ends with its process; start a new one";
@@ -66,8 +65,7 @@ fn connectable_addr(addr: SocketAddr) -> SocketAddr {
 
 /// Adds the URLs for `addr` to `relay.urls`, since an ephemeral port can't be configured up front.
 fn add_urls(config: &mut Config, addr: SocketAddr) {
-    let without_urls = Config { tls: config.tls.clone(), ..Config::default() };
-    for url in own_urls(&without_urls, addr) {
+    for url in config.local_urls(addr) {
         if !config.relay.urls.contains(&url) {
             config.relay.urls.push(url);
         }
