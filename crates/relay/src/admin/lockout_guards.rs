@@ -30,13 +30,9 @@ impl LockoutGuards {
         }
     }
 
-    pub(super) fn proxy_in(&self, range: Network) -> Option<&Network> {
-        self.proxies.iter().find(|proxy| range.covers(**proxy))
-    }
-
     /// Fails if blocking `range` would cut off a proxy, the caller or a node. May block on DNS.
     fn check_block(&self, range: Network, caller: Caller) -> Result<(), String> {
-        if let Some(proxy) = self.proxy_in(range) {
+        if let Some(proxy) = self.proxies.iter().find(|proxy| range.covers(**proxy)) {
             return Err(format!(
                 "this would block the proxy {proxy} (clients.trusted_proxies), and with it all of its \
                  clients; block a client's own address, which listtopclients shows"
