@@ -275,7 +275,7 @@ impl RunContext<'_> {
             let listener = listener.with_context(|| format!("listen on {address}"))?;
             let address = listener.local_addr().context("read the listening address")?;
             tracing::info!(%address, "serving /metrics and /health");
-            let monitor = Monitor::new(&metrics, core, None).with_mirrors(statuses.to_vec());
+            let monitor = Monitor::new(&metrics, core, statuses.to_vec());
             runtime.spawn(monitor.serve(listener));
         }
         Ok(())

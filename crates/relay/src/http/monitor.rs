@@ -46,21 +46,15 @@ impl Monitor {
         Self { node, admin: Some(admin), ..Self::new(&core.app().metrics, Some(core), None) }
     }
 
-    pub fn new(metrics: &Arc<Metrics>, core: Option<&Core>, mirror: Option<MirrorStatus>) -> Self {
+    /// `/health` lists the `mirrors`, one per line.
+    pub fn new(
+        metrics: &Arc<Metrics>,
+        core: Option<&Core>,
+        mirrors: impl IntoIterator<Item = MirrorStatus>,
+    ) -> Self {
         let core = core.map(|core| (Arc::clone(core.app()), core.store().clone()));
-        Self {
-            metrics: Arc::clone(metrics),
-            core,
-            mirrors: Vec::from_iter(mirror),
-            node: None,
-            admin: None,
-        }
-    }
-
-    /// Makes `/health` list these mirrors, one per line.
-    #[must_use]
-    pub fn with_mirrors(self, mirrors: Vec<MirrorStatus>) -> Self {
-        Self { mirrors, ..self }
+        let mirrors = Vec::from_iter(mirrors);
+        Self { metrics: Arc::clone(metrics), core, mirrors, node: None, admin: None }
     }
 
     /// Serves `/metrics` and `/health` on a separate listener, forever. These sockets don't count
