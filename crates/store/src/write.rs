@@ -67,7 +67,6 @@ pub(crate) mod failure;
 pub(crate) mod free_space;
 pub(crate) mod group_commit;
 pub(crate) mod inexact_expirations;
-mod legacy_size_totals;
 mod merge;
 mod purge;
 pub(crate) mod reindex;

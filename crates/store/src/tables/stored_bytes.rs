@@ -52,10 +52,7 @@ pub(crate) struct StoredBytes {
 
 impl StoredBytes {
     pub(crate) fn of(event: EventRef<'_>, exempt: Option<&Exempt>) -> Self {
-        Self::charged_to(event, event_bytes(event), exempt)
-    }
-
-    pub(crate) fn charged_to(event: EventRef<'_>, bytes: u64, exempt: Option<&Exempt>) -> Self {
+        let bytes = event_bytes(event);
         let is_exempt = exempt.is_some_and(|exempt| (exempt.contains)(event));
         Self { all: bytes, exempt: if is_exempt { bytes } else { 0 } }
     }
@@ -106,20 +103,9 @@ impl StoredBytes {
         txn: &RoTxn<'_>,
         exempt: Option<&Exempt>,
     ) -> Result<Option<Self>, ReadError> {
-        Self::persisted_with_formula(SIZE_FORMULA_VERSION, tables, txn, exempt)
-    }
-
-    pub(crate) fn persisted_with_formula(
-        formula: &[u8],
-        tables: &Tables,
-        txn: &RoTxn<'_>,
-        exempt: Option<&Exempt>,
-    ) -> Result<Option<Self>, ReadError> {
-        let kept_all = persisted(tables, txn, STORED_BYTES, &[], formula)?;
+        let kept_all = persisted_total(tables, txn)?;
         let kept_exempt = match exempt {
-            Some(exempt) => {
-                persisted(tables, txn, EXEMPT_BYTES, &exempt.rules.to_be_bytes(), formula)?
-            }
+            Some(exempt) => persisted(tables, txn, EXEMPT_BYTES, &exempt.rules.to_be_bytes())?,
             None => Some(0),
         };
         Ok(kept_all.zip(kept_exempt).map(|(all, exempt)| Self { all, exempt }))
@@ -147,7 +133,7 @@ impl StoredBytes {
 
 /// The persisted size of all events. `None` if it is missing or out of date.
 pub(crate) fn persisted_total(tables: &Tables, txn: &RoTxn<'_>) -> Result<Option<u64>, ReadError> {
-    persisted(tables, txn, STORED_BYTES, &[], SIZE_FORMULA_VERSION)
+    persisted(tables, txn, STORED_BYTES, &[])
 }
 
 /// Reads a total if it is current. Layout: total, 8 bytes | rules | log state, 16 bytes | formula.
@@ -156,7 +142,6 @@ fn persisted(
     txn: &RoTxn<'_>,
     name: &str,
     rules: &[u8],
-    formula: &[u8],
 ) -> Result<Option<u64>, ReadError> {
     // Formats 1 to 4 used a different size formula.
     if tables.rows.is_some() {
@@ -164,7 +149,7 @@ fn persisted(
     }
     let row = tables.meta.get(txn, name.as_bytes())?;
     let Some((sum, source)) = row.and_then(<[u8]>::split_first_chunk) else { return Ok(None) };
-    let is_current = source == [rules, &log_state(tables, txn)?, formula].concat();
+    let is_current = source == [rules, &log_state(tables, txn)?, SIZE_FORMULA_VERSION].concat();
     Ok(is_current.then_some(u64::from_be_bytes(*sum)))
 }
 

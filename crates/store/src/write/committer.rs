@@ -7,7 +7,6 @@ use heed::RwTxn;
 use zeolite_proto::Seq;
 
 use super::free_space::{FreeSpace, entries_max};
-use super::legacy_size_totals;
 use super::merge::{MemtableSize, Merge, is_due};
 use super::purge::Purger;
 use super::slow_readers::SlowReaders;
@@ -74,16 +73,10 @@ impl Committer {
         meta: &Meta,
     ) -> Result<Self, OpenError> {
         let inner = Arc::clone(&store.0);
-        let converted =
-            store.snapshot().and_then(|snapshot| legacy_size_totals::convert(&snapshot));
         let txn = inner.read_txn()?;
         let free_space = FreeSpace::measure(&inner, &txn, &inner.memtable.load(), 0)?;
         let exempt = inner.options.exempt.as_ref();
-        let stored_bytes = match converted {
-            Ok(Some(sums)) => sums,
-            // A full recount needs no index, and tolerates corrupt records.
-            Ok(None) | Err(_) => StoredBytes::load(&inner.tables, &txn, exempt)?,
-        };
+        let stored_bytes = StoredBytes::load(&inner.tables, &txn, exempt)?;
         let archived_events = inner.tables.archive.len(&txn)?;
         let runs = DiskRuns::read(&inner.tables, &txn)?;
         // `runs.removed` misses events removed during a merge, or after a crash during a flush.
