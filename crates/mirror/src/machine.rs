@@ -39,7 +39,6 @@ mod set_check;
 mod sync_state;
 mod transfers;
 
-use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use zeolite_client::RelayAddress;
@@ -125,11 +124,6 @@ pub struct Machine {
     /// An input was handled since the effects were last computed.
     needs_advance: bool,
 }
-
-// The shared state behind locks is safe to use after a panic: stale download claims expire, and
-// restore progress exists only in machines that the collector owns.
-impl UnwindSafe for Machine {}
-impl RefUnwindSafe for Machine {}
 
 impl Machine {
     /// A mirror between an upstream and a store. `seed` sets the jitter, so that mirrors do not retry in step.

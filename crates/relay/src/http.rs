@@ -26,7 +26,6 @@ pub(crate) mod tls;
 pub(crate) mod upgrade;
 
 use std::net::SocketAddr;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -68,8 +67,7 @@ pub(crate) struct HttpState {
 /// Decides who may read a members-only relay. Administrators may, as they could add themselves.
 fn member_check(config: &Config, core: &Core) -> MemberCheck {
     let admins = config.admin.pubkeys.clone();
-    // This is unwind-safe because we only read the policy, and updates replace it atomically.
-    let policy = AssertUnwindSafe(Arc::clone(&core.app().policy));
+    let policy = Arc::clone(&core.app().policy);
     MemberCheck::new(move |key| admins.contains(key) || policy.current().is_member(key))
 }
 

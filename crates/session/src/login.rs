@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use zeolite_proto::{
@@ -69,12 +68,10 @@ settings! { pub struct LoginTerms {
 
 /// A callback that checks whether a key is currently a member. Compared by pointer identity.
 #[derive(Clone)]
-pub struct MemberCheck(Arc<dyn Fn(&PubKey) -> bool + Send + Sync + RefUnwindSafe>);
+pub struct MemberCheck(Arc<dyn Fn(&PubKey) -> bool + Send + Sync>);
 
 impl MemberCheck {
-    pub fn new(
-        is_member: impl Fn(&PubKey) -> bool + Send + Sync + RefUnwindSafe + 'static,
-    ) -> Self {
+    pub fn new(is_member: impl Fn(&PubKey) -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(is_member))
     }
 }
