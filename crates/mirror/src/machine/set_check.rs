@@ -9,7 +9,11 @@
 //!
 //! If the relay rejects step 3 or ignores its `until`, a NIP-77 set up to that timestamp is used
 //! instead. That set is also requested if hidden events may have filled the response.
+//!
+//! The oldest timestamp rarely changes, so a later check requests step 3 during the comparison, and sends steps 2
+//! and 4 in one message. It repeats step 3 only if the anchors turn out to have another timestamp.
 
+mod expected_oldest;
 mod membership;
 mod sampler;
 
@@ -17,13 +21,14 @@ use zeolite_client::{Refusal, Refused};
 use zeolite_proto::{Event, EventId, Filter};
 use zeolite_reconcile::{Body, Bound, Ranges, Writer};
 
+use self::expected_oldest::ExpectedOldest;
 use self::membership::{MembershipCheck, Next};
 pub(super) use self::sampler::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
 use self::sampler::{Sample, Sampler};
 use super::peer::{Peer, ProbeResult, SessionEvent};
 use super::plan::span::Span;
 use super::plan::window::Window;
-use super::sync_state::digest::mismatch;
+use super::sync_state::digest::MISMATCH;
 
 /// A brief check assumes that a smaller set is complete, unless its size is a round number. No
 /// known relay truncates sets below 100 ids.
@@ -106,6 +111,7 @@ enum Stage {
 enum PendingResponse {
     Nothing,
     Sample(Sample),
+    ExpectedOldest,
     Probe,
     Answer,
 }
@@ -118,8 +124,9 @@ pub(super) struct SetCheck {
     awaited: PendingResponse,
     session: SessionState,
     oldest_range: Option<OldestRange>,
-    /// The timestamp of the oldest listed event, once the relay has served it by id.
+    /// The timestamp of the oldest listed event, once the relay has served it.
     oldest: Option<u64>,
+    expected_oldest: ExpectedOldest,
     /// The relay rejects `ids` filters that have no `kinds`.
     rejects_ids_only: bool,
     /// Uploads are running concurrently, and may add events older than the whole set.
@@ -147,6 +154,7 @@ impl SetCheck {
             session: SessionState { is_open, interruptions: 0 },
             oldest_range: None,
             oldest: None,
+            expected_oldest: ExpectedOldest::default(),
             is_growing: false,
             rejects_ids_only: peer.rejects_ids_only,
             hides_oldest: false,
@@ -162,6 +170,7 @@ impl SetCheck {
     pub(super) fn expecting_oldest(mut self, oldest: Option<u64>) -> Self {
         if let Some(oldest) = oldest.filter(|oldest| self.window.span.contains(*oldest)) {
             self.stage = Stage::Descend { below: Bound::at_time(oldest + 1), rounds: 0 };
+            self.expected_oldest = ExpectedOldest::at(oldest);
         }
         self
     }
@@ -216,8 +225,19 @@ impl SetCheck {
         self.oldest_range = Some(OldestRange { ids, upper, is_descended });
     }
 
+    /// Requests the events up to the expected oldest timestamp. This needs no open session.
+    pub(super) fn request_expected_oldest(&mut self, peer: &mut Peer) {
+        if self.awaited == PendingResponse::Nothing
+            && let Some(until) = self.expected_oldest.unanswered()
+        {
+            peer.probe(self.filter_until(until).limit(OLDER_EVENTS_LIMIT));
+            self.awaited = PendingResponse::ExpectedOldest;
+        }
+    }
+
     /// Requests the next sample. This can run concurrently with the main comparison.
     pub(super) fn sample(&mut self, peer: &mut Peer) {
+        self.request_expected_oldest(peer);
         if self.awaited == PendingResponse::Nothing
             && let Some(sample) = self.sampler.send_request(peer)
         {
@@ -234,7 +254,12 @@ impl SetCheck {
         self.sample(peer);
         while self.awaited == PendingResponse::Nothing && self.verdict.is_none() {
             match self.stage {
-                Stage::Descend { below, .. } => self.send_request(mismatch([below]), peer),
+                Stage::Descend { below, .. } => {
+                    let mut request = Writer::default();
+                    request.push(&below, &MISMATCH);
+                    self.membership.push_queries(&mut request, below);
+                    self.send_request(request.finish(), peer);
+                }
                 Stage::Anchor { ids } => self.fetch_oldest_events(ids, peer, is_withheld),
                 Stage::Older { until } => self.request_older(until, peer),
                 Stage::Narrow { until, .. } => {
@@ -292,13 +317,18 @@ impl SetCheck {
     ) {
         self.hides_oldest |=
             !self.sampler.is_recheck() && self.oldest_ids().iter().any(is_withheld);
-        let anchors = self.oldest_ids().iter().filter(|id| !is_withheld(id)).take(ids);
-        let filter = Filter::new().ids(anchors);
-        if filter.matches_nothing() {
-            self.fall_back_to_range_bound();
-        } else {
-            self.probe(filter, peer);
+        let anchors: Vec<_> =
+            self.oldest_ids().iter().filter(|id| !is_withheld(id)).take(ids).collect();
+        match anchors.first().map(|anchor| self.expected_oldest.timestamp_of(anchor)) {
+            None => self.fall_back_to_range_bound(),
+            Some(Some(oldest)) => self.set_oldest(oldest),
+            Some(None) => self.probe(Filter::new().ids(anchors), peer),
         }
+    }
+
+    fn set_oldest(&mut self, oldest: u64) {
+        self.oldest = Some(oldest);
+        self.stage = self.older_events_stage(oldest);
     }
 
     /// Falls back to the oldest range's upper bound when the relay serves none of its events.
@@ -320,7 +350,10 @@ impl SetCheck {
 
     fn request_older(&mut self, until: u64, peer: &mut Peer) {
         if !self.oldest_ids().is_empty() {
-            return self.probe(self.filter_until(until).limit(OLDER_EVENTS_LIMIT), peer);
+            return match self.expected_oldest.take_events(until) {
+                Some(events) => self.handle_older(&events, until, peer),
+                None => self.probe(self.filter_until(until).limit(OLDER_EVENTS_LIMIT), peer),
+            };
         }
         // The set is empty, so any served event contradicts it.
         if let Some(refused) = self.sampler.refusal.take() {
@@ -365,6 +398,9 @@ impl SetCheck {
     pub(super) fn handle_probe(&mut self, probed: ProbeResult, peer: &Peer) {
         let awaited = std::mem::replace(&mut self.awaited, PendingResponse::Nothing);
         match (awaited, probed, self.stage) {
+            (PendingResponse::ExpectedOldest, probed, _) => {
+                self.expected_oldest.on_response(probed)
+            }
             (PendingResponse::Sample(sample), Ok(events), _) if events.is_empty() => {
                 self.sampler.record_empty(sample, &self.window);
             }
@@ -389,10 +425,7 @@ impl SetCheck {
             (_, Ok(events), Stage::Anchor { ids }) => {
                 self.hides_oldest |= events.is_empty();
                 match events.iter().map(|event| event.created_at().0).min() {
-                    Some(oldest) => {
-                        self.oldest = Some(oldest);
-                        self.stage = self.older_events_stage(oldest);
-                    }
+                    Some(oldest) => self.set_oldest(oldest),
                     None if ids < PROBE_IDS_MAX => {
                         self.stage = Stage::Anchor { ids: PROBE_IDS_MAX }
                     }
@@ -504,7 +537,9 @@ impl SetCheck {
         }
     }
 
-    fn handle_descent(&mut self, mut ranges: Ranges<'_>, below: Bound, rounds: u32) {
+    fn handle_descent(&mut self, ranges: Ranges<'_>, below: Bound, rounds: u32) {
+        self.membership.handle_response(&ranges);
+        let mut ranges = ranges.take_while(|range| range.lower < below);
         let first = ranges.find(|range| !matches!(range.body, Body::Ids([]) | Body::Skip));
         let rounds = rounds + 1;
         match first.map(|range| (range.body, range.upper)) {

@@ -44,7 +44,7 @@ fn repeat_into_a_complete_copy_costs_few_round_trips_bytes_and_fingerprints() {
     let mut simulator = mirror(once(), Profile::Strfry111.behaviour(), &events, rng);
     assert_eq!(simulator.end(), End::Converged);
     simulator.latency = SECOND;
-    for (new, round_trips_max) in [(4, 8), (0, 6), (4, 8)] {
+    for (new, round_trips_max) in [(4, 5), (0, 4), (4, 5)] {
         simulator.restart(once(), SECOND);
         let start = simulator.now();
         for bytes in 0..new {

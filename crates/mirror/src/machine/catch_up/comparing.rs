@@ -205,6 +205,7 @@ impl Comparing {
         let Some(comparison) = &mut self.comparison else { return };
         if let Some(message) = comparison.held_message.take_if(|_| ctx.peer.has_room()) {
             ctx.peer.session.send_request(message);
+            comparison.check.iter_mut().for_each(|check| check.request_expected_oldest(ctx.peer));
         }
         let checked = match &mut comparison.check {
             Some(check) if comparison.is_compared => {

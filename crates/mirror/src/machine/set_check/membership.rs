@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
+use std::ops::Range;
 
 use zeolite_proto::{Event, EventId, Timestamp};
 use zeolite_reconcile::{Body, Bound, Ranges, SetItem, Writer};
@@ -22,6 +23,8 @@ const CACHED_SET_IDS_MAX: usize = 100_000;
 pub(super) struct MembershipCheck {
     /// Served events not yet checked against the set.
     unchecked: Vec<EventKey>,
+    /// The part of `unchecked` that the latest request asked about.
+    queried: Range<usize>,
     /// Served events that are missing from the set.
     suspects: Vec<EventKey>,
     /// The oldest timestamp missing from the first set. Set once a second set is requested.
@@ -41,7 +44,7 @@ pub(super) enum Next {
 
 impl MembershipCheck {
     pub(super) fn is_empty(&self) -> bool {
-        self.unchecked.is_empty()
+        self.unchecked.is_empty() && self.suspects.is_empty()
     }
 
     pub(super) fn oldest_suspect(&self) -> Option<Timestamp> {
@@ -77,15 +80,9 @@ impl MembershipCheck {
         if let Some(whole) = self.whole_set.take() {
             self.suspects.extend(self.unchecked.drain(..).filter(|(_, id)| !whole.contains(id)));
         }
-        self.unchecked.sort_unstable();
-        self.unchecked.dedup();
         if !self.unchecked.is_empty() {
             let mut request = Writer::default();
-            for item in self.unchecked.iter().take(EVENTS_PER_REQUEST_MAX) {
-                let (lower, upper) = singleton_range(item);
-                request.push(&lower, &Body::Skip);
-                request.push(&upper, &Body::Ids(&[]));
-            }
+            self.push_queries(&mut request, Bound::ZERO);
             Next::Query(request)
         } else if self.suspects.is_empty() {
             Next::Pass
@@ -98,11 +95,24 @@ impl MembershipCheck {
         }
     }
 
+    /// Appends a range for each unchecked event to a request that ends at `from`.
+    pub(super) fn push_queries(&mut self, request: &mut Writer, from: Bound) {
+        self.unchecked.sort_unstable();
+        self.unchecked.dedup();
+        let first = self.unchecked.partition_point(|item| singleton_range(item).0 < from);
+        self.queried = first..self.unchecked.len().min(first + EVENTS_PER_REQUEST_MAX);
+        for item in &self.unchecked[self.queried.clone()] {
+            let (lower, upper) = singleton_range(item);
+            request.push(&lower, &Body::Skip);
+            request.push(&upper, &Body::Ids(&[]));
+        }
+    }
+
     /// Handles a NIP-77 response. Returns false if it resolves none of the queried events.
     pub(super) fn handle_response(&mut self, ranges: &Ranges<'_>) -> bool {
-        let in_flight = self.unchecked.len().min(EVENTS_PER_REQUEST_MAX);
+        let in_flight = self.queried.len();
         let mut unanswered = Vec::new();
-        for witness @ (time, id) in self.unchecked.drain(..in_flight) {
+        for witness @ (time, id) in self.unchecked.drain(std::mem::take(&mut self.queried)) {
             let item = SetItem { timestamp: time.0, id: id.0 };
             match ranges.clone().find(|range| range.upper.is_above(&item)).map(|range| range.body) {
                 Some(Body::Ids(ids)) if ids.contains(&id.0) => {}

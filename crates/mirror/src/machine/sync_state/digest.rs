@@ -41,7 +41,7 @@ const PART_DIFFERENCES_MAX: u64 = 4;
 const PART_BYTES_MAX: usize = 60;
 
 /// No set has this fingerprint, so the other side responds by splitting or listing the range.
-const MISMATCH: Body<'_> = Body::Fingerprint(Fingerprint([0; 16]));
+pub(in crate::machine) const MISMATCH: Body<'_> = Body::Fingerprint(Fingerprint([0; 16]));
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::machine) struct Digest {
