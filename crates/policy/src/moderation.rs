@@ -118,7 +118,7 @@ impl Moderation {
     }
 
     pub fn is_address_blocked(&self, address: IpAddr) -> bool {
-        self.blocked_networks.keys().any(|range| range.contains(address))
+        Network::all_containing(address).any(|range| self.blocked_networks.contains_key(&range))
     }
 
     /// The icon that an administrator has set, unless it could run a script.
@@ -165,11 +165,12 @@ impl Moderation {
             return serde_json::to_string_pretty(self).expect("all keys are strings");
         }
         let mut file = serde_json::to_value(self).expect("all keys are strings");
-        for ((list, what), fields) in &self.extra_entry_fields {
-            let entries = file[list].as_array_mut().into_iter().flatten();
-            let mut entries = entries.filter_map(Value::as_object_mut);
-            if let Some(entry) = entries.find(|entry| entry["what"] == **what) {
-                entry.extend(fields.clone());
+        for list in KNOWN_FIELDS {
+            let entries = file.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten();
+            for entry in entries.filter_map(Value::as_object_mut) {
+                let Some(Value::String(what)) = entry.get("what") else { continue };
+                let fields = self.extra_entry_fields.get(&(list.to_owned(), what.clone()));
+                entry.extend(fields.cloned().unwrap_or_default());
             }
         }
         format!("{file:#}")
@@ -177,7 +178,10 @@ impl Moderation {
 
     pub fn from_json(json: &str) -> Result<Self, serde_json::Error> {
         // Parse as a map first, because serde would also accept an array as a struct.
-        let fields: Map<String, Value> = serde_json::from_str(json)?;
+        Self::from_fields(serde_json::from_str(json)?)
+    }
+
+    pub fn from_fields(fields: Map<String, Value>) -> Result<Self, serde_json::Error> {
         check_fields(&fields).map_err(serde_json::Error::custom)?;
         let extra_entry_fields = entries::extra_fields(&fields);
         let roles = Roles::read(&fields);
@@ -269,12 +273,11 @@ mod entries {
         let mut found = BTreeMap::new();
         for list in KNOWN_FIELDS {
             for entry in file.get(list).and_then(Value::as_array).into_iter().flatten() {
-                let Some(mut fields) = entry.as_object().cloned() else { continue };
-                fields.remove("reason");
-                if let Some(Value::String(what)) = fields.remove("what")
-                    && !fields.is_empty()
-                {
-                    found.insert((list.to_owned(), what), fields);
+                let fields = entry.as_object().into_iter().flatten();
+                let extra = fields.filter(|(name, _)| !matches!(name.as_str(), "what" | "reason"));
+                let extra: Map<_, _> = extra.map(|(name, it)| (name.clone(), it.clone())).collect();
+                if let Some(what) = entry["what"].as_str().filter(|_| !extra.is_empty()) {
+                    found.insert((list.to_owned(), what.to_owned()), extra);
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use core::net::{IpAddr, SocketAddr};
 use std::fmt;
+use std::iter::successors;
 use std::str::FromStr;
 
 use ipnet::IpNet;
@@ -20,6 +21,18 @@ impl Network {
             }
             (range, address) => range.contains(&address),
         }
+    }
+
+    /// Every range that [contains](Self::contains) this address, so that a list needs no scan.
+    pub(crate) fn all_containing(address: IpAddr) -> impl Iterator<Item = Self> {
+        let address = address.to_canonical();
+        let mapped = match address {
+            IpAddr::V4(address) => Some(IpAddr::V6(address.to_ipv6_mapped())),
+            IpAddr::V6(_) => None,
+        };
+        let supernets = |host: IpAddr| successors(Some(IpNet::from(host)), IpNet::supernet);
+        let ranges = [address].into_iter().chain(mapped).flat_map(supernets).map(Self);
+        ranges.filter(move |range| range.contains(address))
     }
 
     /// Whether every address of `other` is in this range.
@@ -77,14 +90,20 @@ mod tests {
             ("192.0.2.7", "192.0.2.8", false),
             ("192.0.2.0/24", "::ffff:192.0.2.9", true),
             ("::ffff:192.0.2.9", "192.0.2.9", true),
+            ("::ffff:0.0.0.0/96", "192.0.2.9", true),
+            ("::fffe:0:0/95", "192.0.2.9", false),
+            ("0.0.0.0/0", "192.0.2.9", true),
+            ("::/0", "2001:db8::1", true),
             ("::/0", "192.0.2.9", false),
             ("0.0.0.0/0", "::1", false),
             ("2001:db8::/32", "2001:db8:1::5", true),
             ("::1", "::1", true),
         ] {
             let network: Network = range.parse().expect("a range");
-            let contains = network.contains(address.parse().expect("an address"));
-            assert_eq!(contains, expected, "{range} {address}");
+            let address = address.parse().expect("an address");
+            assert_eq!(network.contains(address), expected, "{range} {address}");
+            let is_listed = Network::all_containing(address).any(|range| range == network);
+            assert_eq!(is_listed, expected, "{range} {address}");
             assert_eq!(network.to_string(), range);
         }
     }
