@@ -192,9 +192,13 @@ pub(crate) fn read_json<T: DeserializeOwned>(dir: &Path, name: &str) -> io::Resu
 
 /// Atomically writes a struct or map as versioned JSON, for [`read_json`].
 pub(crate) fn write_json(dir: &Path, name: &str, content: &impl Serialize) -> io::Result<()> {
-    let mut json = serde_json::to_value(content)?;
-    json["version"] = FILE_VERSION.into();
-    replace_file(dir, name, &json.to_string())
+    #[derive(Serialize)]
+    struct Versioned<T> {
+        #[serde(flatten)]
+        content: T,
+        version: u64,
+    }
+    replace_file(dir, name, &serde_json::to_string(&Versioned { content, version: FILE_VERSION })?)
 }
 
 /// Atomically and durably replaces a state file. Only its owner can ever read it.

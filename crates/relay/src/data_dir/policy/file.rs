@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 use zeolite_policy::Moderation;
 use zeolite_proto::PubKey;
 
@@ -18,9 +19,9 @@ use crate::data_dir::invitations::ledger::AsString;
 use crate::data_dir::{backup_copies, read_file, read_json, replace_file, write_json};
 
 #[derive(Serialize, Deserialize)]
-struct BackupFile {
+struct BackupFile<M> {
     /// The last applied contents of `moderation.json`.
-    moderation: Value,
+    moderation: M,
     removed_pubkeys: BTreeSet<AsString<PubKey>>,
 }
 
@@ -84,8 +85,9 @@ impl ModerationFile {
         removed: &BTreeSet<PubKey>,
     ) -> io::Result<()> {
         let removed = removed.iter().copied().map(AsString).collect();
-        replace_file(dir, FILE, &moderation.to_json())?;
-        Self { dir: dir.into(), removed, found: None }.try_write_backup(moderation)
+        let json = moderation.to_json();
+        replace_file(dir, FILE, &json)?;
+        Self { dir: dir.into(), removed, found: None }.try_write_backup(&json)
     }
 
     /// The keys that were on the allowlist before the loaded `moderation`. `None` if neither file
@@ -129,7 +131,7 @@ impl ModerationFile {
                 self.record_removed_keys(&spare, moderation);
             }
         }
-        self.write_backup(moderation);
+        self.write_backup(&moderation.to_json());
         Ok(())
     }
 
@@ -139,12 +141,13 @@ impl ModerationFile {
         if !self.readmitted_keys(old, new).is_empty() {
             backup_copies::remove(&self.dir, FILE)?;
         }
-        if let Err(error) = replace_file(&self.dir, FILE, &new.to_json()) {
-            self.write_backup(old);
+        let json = new.to_json();
+        if let Err(error) = replace_file(&self.dir, FILE, &json) {
+            self.write_backup(&old.to_json());
             return Err(error);
         }
         self.record_removed_keys(old, new);
-        self.write_backup(new);
+        self.write_backup(&json);
         Ok(())
     }
 
@@ -161,15 +164,15 @@ impl ModerationFile {
         self.removed.extend(old.allowed_pubkeys().filter(|key| !new.is_allowed(key)).map(AsString));
     }
 
-    fn write_backup(&self, moderation: &Moderation) {
-        if let Err(error) = self.try_write_backup(moderation) {
+    fn write_backup(&self, json: &str) {
+        if let Err(error) = self.try_write_backup(json) {
             backup_copies::log_failure(FILE, &error);
         }
     }
 
-    fn try_write_backup(&self, moderation: &Moderation) -> io::Result<()> {
+    fn try_write_backup(&self, json: &str) -> io::Result<()> {
         let dir = backup_copies::create_dir(&self.dir)?;
-        let moderation = serde_json::from_str(&moderation.to_json())?;
+        let moderation: &RawValue = serde_json::from_str(json)?;
         write_json(&dir, FILE, &BackupFile { moderation, removed_pubkeys: self.removed.clone() })
     }
 }
@@ -186,8 +189,9 @@ pub(super) fn read_backup(
     if !spare_dir.is_dir() {
         return Ok(None);
     }
-    let Some(copy) = read_json::<BackupFile>(&spare_dir, FILE)? else { return Ok(None) };
-    Ok(Some((Moderation::from_json(&copy.moderation.to_string())?, copy.removed_pubkeys)))
+    let copy = read_json::<BackupFile<Map<String, Value>>>(&spare_dir, FILE)?;
+    let Some(copy) = copy else { return Ok(None) };
+    Ok(Some((Moderation::from_fields(copy.moderation)?, copy.removed_pubkeys)))
 }
 
 fn log_outside_change(old: &Moderation, new: &Moderation) {
