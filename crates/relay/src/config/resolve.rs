@@ -156,6 +156,17 @@ pub(super) fn resolve(
         written.extend(setting.as_ref().map(|setting| setting.key.clone()));
         let RawSetting { name, value, source } = given;
         match setting {
+            // Shells and Docker Compose substitute an empty string for a variable that is not set.
+            Some(Setting { key, .. })
+                if key == "auth.private_kinds"
+                    && name.starts_with(ENV_PREFIX)
+                    && value.as_str().is_some_and(|text| text.trim().is_empty()) =>
+            {
+                errors.push(format!(
+                    "{source}: is empty, which would publish everyone's private messages; unset \
+                     it, or set it to [] if you want that"
+                ));
+            }
             Some(setting) => match apply(setting, &value) {
                 Ok(()) => {
                     values.insert(setting.key.clone(), value);

@@ -166,6 +166,15 @@ fn unknown_variables_are_accepted_with_a_warning() {
 }
 
 #[test]
+fn empty_variable_does_not_publish_the_private_kinds() {
+    let read = |value| read_with("", &[("ZEOLITE_AUTH_PRIVATE_KINDS", value)]);
+    for blank in ["", " ", "\r\n"] {
+        assert!(read(blank).is_err_and(|errors| errors[0].contains("set it to []")), "{blank:?}");
+    }
+    assert!(read("[]").expect("an explicit list").config.auth.private_kinds.is_empty());
+}
+
+#[test]
 fn printed_config_round_trips() {
     let first = read(&format!(
         "relay.name = 'The \"relay\"'\n\
