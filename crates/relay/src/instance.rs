@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::data_dir::access;
 use crate::data_dir::relay_key::RelayKey;
 use crate::http::accept::{Tls, accept, listen};
-use crate::http::metrics_port::{self, DefaultMetricsPort};
+use crate::http::metrics_port::{self, MetricsPort};
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{self, HttpState, ListenAddrs};
 use crate::ingest::plugin::probe_plugin;
@@ -57,7 +57,7 @@ impl Relay {
             config,
             identity,
             &listener,
-            DefaultMetricsPort::None,
+            &mut MetricsPort::default(),
             &mut None,
             inherited,
             start_mirrors,
@@ -76,7 +76,7 @@ impl Relay {
         mut config: Config,
         identity: Option<Identity>,
         listener: &std::net::TcpListener,
-        metrics_default: DefaultMetricsPort,
+        metrics_port: &mut MetricsPort,
         store: &mut Option<OpenStore>,
         inherited: InheritedState,
         prepare_mirrors: impl FnOnce(&Core, Option<HostShare>) -> anyhow::Result<Vec<MirrorStatus>>,
@@ -85,7 +85,7 @@ impl Relay {
         config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
         let role = Role::Relay { connections_max };
         let mut core = Core::open(&config, role, store.take(), inherited)?;
-        match Self::open_http(config, identity, listener, metrics_default, &core, prepare_mirrors) {
+        match Self::open_http(config, identity, listener, metrics_port, &core, prepare_mirrors) {
             Ok((http, listener)) => {
                 // Do this last, so that a failed start leaves the saved restrictions unchanged.
                 save_and_report_access(&core);
@@ -102,14 +102,15 @@ impl Relay {
         config: Config,
         identity: Option<Identity>,
         listener: &std::net::TcpListener,
-        metrics_default: DefaultMetricsPort,
+        metrics_port: &mut MetricsPort,
         core: &Core,
         prepare_mirrors: impl FnOnce(&Core, Option<HostShare>) -> anyhow::Result<Vec<MirrorStatus>>,
     ) -> anyhow::Result<(Arc<HttpState>, TcpListener)> {
-        let listener =
-            core.runtime().block_on(async { TcpListener::from_std(listener.try_clone()?) })?;
+        let register =
+            |listener| core.runtime().block_on(async { TcpListener::from_std(listener) });
+        let listener = register(listener.try_clone()?)?;
         let addr = listener.local_addr().context("cannot get the listen address")?;
-        let metrics_listener = metrics_port::open(&config, addr, metrics_default, core.runtime())?;
+        let metrics_listener = metrics_port.open(&config, addr)?.map(register).transpose()?;
         let metrics = metrics_listener.as_ref().map(TcpListener::local_addr).transpose()?;
         let addrs = ListenAddrs { clients: addr, metrics };
         let cluster_secret = identity.as_ref().map(|identity| Arc::clone(&identity.secret));
@@ -129,7 +130,7 @@ impl Relay {
         let announcer = Announcer::start(&config, core, key, node.clone());
         let http = HttpState::new(config, addrs, core, mirrors, enforcer, announcer, node);
         if let Some((listener, addr)) = metrics_listener.zip(metrics) {
-            if metrics_default != (DefaultMetricsPort::Loopback { previous: Some(addr) }) {
+            if metrics_port.previous != Some(addr) {
                 tracing::info!("metrics on {}", metrics_port::url(addr));
             }
             core.spawn(http.monitor.clone().serve(listener));

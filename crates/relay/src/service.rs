@@ -46,7 +46,7 @@ use crate::config::{Config, Resolved};
 use crate::data_dir::crash_marker::CrashMarker;
 use crate::data_dir::{access, store_options};
 use crate::http::accept::{Tls, listen};
-use crate::http::metrics_port::{self, DefaultMetricsPort};
+use crate::http::metrics_port::MetricsPort;
 use crate::http::tls::TlsTasks;
 use crate::instance::Relay;
 use crate::limits::{REOPEN_ATTEMPTS, REOPEN_RETRY_DELAY};
@@ -113,8 +113,7 @@ struct Service<'a> {
     load: Loader<'a>,
     listener: TcpListener,
     addr: SocketAddr,
-    /// Where the metrics were last served.
-    metrics_addr: Option<SocketAddr>,
+    metrics_port: MetricsPort,
     /// The control socket. `None` if the store's file system doesn't support Unix sockets.
     control: Option<UnixListener>,
     commands: ControlServer,
@@ -182,7 +181,7 @@ impl<'a> Service<'a> {
             relay: None,
             successor: None,
             addr: listener.local_addr().context("cannot get the listen address")?,
-            metrics_addr,
+            metrics_port: MetricsPort::with_default(metrics_addr),
             inherited: InheritedState::default(),
             crash_marker,
             lifetime,
@@ -239,7 +238,7 @@ impl<'a> Service<'a> {
             config,
             setup.identity.clone(),
             &self.listener,
-            DefaultMetricsPort::Loopback { previous: self.metrics_addr },
+            &mut self.metrics_port,
             store,
             inherited,
             prepare_mirrors,
@@ -272,7 +271,7 @@ impl<'a> Service<'a> {
         self.mirrors.resume(&relay.core);
         self.inherited.policy = Some(Arc::clone(&relay.core.app().policy));
         self.inherited.ephemeral_cache.clone_from(&relay.core.app().ephemeral_cache);
-        self.metrics_addr = relay.http.addrs.metrics;
+        self.metrics_port.previous = relay.http.addrs.metrics;
         self.relay = Some(relay);
     }
 
@@ -319,7 +318,7 @@ impl<'a> Service<'a> {
                     systemd::notify("STOPPING=1");
                     ControlSocket::Relay.remove(&self.setup.config().db);
                     self.mirrors.stop();
-                    drop(self.listener);
+                    drop((self.listener, self.metrics_port));
                     self.relay = None;
                     tracing::info!("stopped");
                     return Ok(());
@@ -432,9 +431,9 @@ impl<'a> Service<'a> {
         check_state_files(config)?;
         // Test-bind the new metrics address, unless the running relay holds that port.
         if let Some(addr) = config.metrics.listen
-            && self.metrics_addr.is_none_or(|old| old.port() != addr.port())
+            && self.metrics_port.previous.is_none_or(|old| old.port() != addr.port())
         {
-            metrics_port::listen(addr, &self.runtime)?;
+            MetricsPort::default().listen(addr)?;
         }
         check_store_file(&config.db)?;
         // Check the log file last, because doing so creates it.
@@ -476,9 +475,11 @@ impl<'a> Service<'a> {
         self.mirrors.stop();
         let (connections, store, start) = self.suspend()?;
         drop(store);
+        self.metrics_port.close();
         let (config, control) = (self.setup.config(), self.control.as_ref());
+        let metrics_addr = self.metrics_port.previous;
         let handed =
-            successor.hand_over(config, &self.listener, self.metrics_addr, control, &connections);
+            successor.hand_over(config, &self.listener, metrics_addr, control, &connections);
         if let Err(error) = handed {
             // Kill the new process, so that it releases the store.
             let error = successor.abort(error);

@@ -1,6 +1,8 @@
 //! Metrics are served on a port of their own, and never on the clients' port.
 
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
+use std::thread;
+use std::time::Duration;
 
 use zeolite_testkit::{RelayProcess, TestDir, free_port};
 
@@ -35,6 +37,20 @@ fn default_port_is_announced_and_survives_reload_and_upgrade() {
         dir.ok(&format!("{command} --db db"));
         assert_eq!(assert_served_apart(&dir, &relay), url, "after {command}");
     }
+}
+
+#[test]
+fn port_accepts_connections_throughout_a_reload() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    let addr = relay.monitor().addr;
+    thread::scope(|scope| {
+        let reloads = scope.spawn(|| (0..10).for_each(|_| drop(dir.ok("reload --db db"))));
+        while !reloads.is_finished() {
+            TcpStream::connect(addr).expect("the port is open");
+            thread::sleep(Duration::from_millis(2));
+        }
+    });
 }
 
 #[test]

@@ -3,12 +3,11 @@
 //! The metrics show when a private message arrives, and a client behind Tor or a tunnel looks just
 //! like a local one. They are therefore never served on the clients' port.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use anyhow::Context;
 use hyper::StatusCode;
-use tokio::net::TcpListener;
-use tokio::runtime::Runtime;
 
 use super::{HttpResponse, text};
 use crate::config::Config;
@@ -17,42 +16,68 @@ use crate::system::identity::as_root;
 /// Where a relay on the default port serves its metrics. The packaged `prometheus.yml` scrapes it.
 const USUAL_PORT: u16 = 7448;
 
-/// The port to use if `metrics.listen` is not set.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DefaultMetricsPort {
-    /// An embedded relay opens no port that its application did not ask for.
-    None,
-    /// `previous` is the metrics address before a reload or an upgrade, which scrapers still use.
-    Loopback { previous: Option<SocketAddr> },
+/// A relay's metrics port. It stays open during a reload, so that a scrape waits instead of being refused.
+#[derive(Default)]
+pub(crate) struct MetricsPort {
+    /// Whether to use a loopback port if `metrics.listen` is not set. An embedded relay does not.
+    has_default: bool,
+    /// Where the metrics were served before a reload or an upgrade, which scrapers still use.
+    pub(crate) previous: Option<SocketAddr>,
+    listener: Option<TcpListener>,
 }
 
-/// Opens the metrics port of a relay whose clients connect to `clients`. Fails only if
-/// `metrics.listen` is set and cannot be used.
-pub(crate) fn open(
-    config: &Config,
-    clients: SocketAddr,
-    default: DefaultMetricsPort,
-    runtime: &Runtime,
-) -> anyhow::Result<Option<TcpListener>> {
-    if let Some(addr) = config.metrics.listen {
-        return listen(addr, runtime).map(Some);
+impl MetricsPort {
+    pub(crate) fn with_default(previous: Option<SocketAddr>) -> Self {
+        Self { has_default: true, previous, listener: None }
     }
-    let DefaultMetricsPort::Loopback { previous } = default else { return Ok(None) };
-    for port in default_ports(clients, previous) {
-        match runtime.block_on(TcpListener::bind((Ipv4Addr::LOCALHOST, port))) {
-            Ok(listener) => return Ok(Some(listener)),
-            Err(error) => tracing::warn!(
-                "cannot serve the metrics on port {port}: {error}; to choose a port, set metrics.listen"
-            ),
+
+    /// Returns the listener for a relay whose clients connect to `clients`. Fails only if
+    /// `metrics.listen` is set and cannot be used.
+    pub(crate) fn open(
+        &mut self,
+        config: &Config,
+        clients: SocketAddr,
+    ) -> anyhow::Result<Option<TcpListener>> {
+        if let Some(addr) = config.metrics.listen {
+            return self.listen(addr).map(Some);
         }
+        if !self.has_default {
+            return Ok(None);
+        }
+        for port in default_ports(clients, self.previous) {
+            match self.bind((Ipv4Addr::LOCALHOST, port).into()) {
+                Ok(listener) => return Ok(Some(listener)),
+                Err(error) => tracing::warn!(
+                    "cannot serve the metrics on port {port}: {error}; to choose a port, set metrics.listen"
+                ),
+            }
+        }
+        Ok(None)
     }
-    Ok(None)
-}
 
-/// Listens on the address in `metrics.listen`.
-pub(crate) fn listen(addr: SocketAddr, runtime: &Runtime) -> anyhow::Result<TcpListener> {
-    let listener = as_root(|| runtime.block_on(TcpListener::bind(addr)));
-    listener.with_context(|| format!("listen on {addr} (metrics.listen)"))
+    /// Listens on the address in `metrics.listen`.
+    pub(crate) fn listen(&mut self, addr: SocketAddr) -> anyhow::Result<TcpListener> {
+        as_root(|| self.bind(addr)).with_context(|| format!("listen on {addr} (metrics.listen)"))
+    }
+
+    /// Frees the port for another process.
+    pub(crate) fn close(&mut self) {
+        self.listener = None;
+    }
+
+    fn bind(&mut self, addr: SocketAddr) -> io::Result<TcpListener> {
+        if let Some(listener) = &self.listener {
+            let bound = listener.local_addr()?;
+            if bound == addr {
+                return listener.try_clone();
+            } else if bound.port() == addr.port() {
+                self.close();
+            }
+        }
+        let listener = TcpListener::bind(addr)?;
+        listener.set_nonblocking(true)?;
+        self.listener.insert(listener).try_clone()
+    }
 }
 
 /// The loopback ports to try, in order. The last is 0, for which the system picks a free one.
