@@ -2,7 +2,7 @@
 
 use zeolite_proto::Filter;
 
-pub(crate) fn req(sub: &str, filters: &[Filter]) -> String {
+pub fn req(sub: &str, filters: &[Filter]) -> String {
     let filters: String = filters.iter().map(|filter| format!(",{filter}")).collect();
     format!(r#"["REQ","{sub}"{filters}]"#)
 }

@@ -1,5 +1,6 @@
 //! The state machine's IO: sockets, the local store and saved sync state, driven by `worker`.
 
+mod anonymous_access;
 mod copy_counter;
 mod pool;
 mod public_private_split;

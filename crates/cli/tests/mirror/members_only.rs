@@ -9,6 +9,7 @@ use crate::collector::people::{ALICE, BOB, People};
 use crate::support::{Relay, finding, ids_at, publish};
 
 const RELAY: &str = env!("CARGO_BIN_EXE_zeolite-relay");
+const MIRROR: &str = env!("CARGO_BIN_EXE_zeolite-mirror");
 
 /// Alice's store and key, and a members-only relay that she shares with Bob.
 struct Fixture {
@@ -205,6 +206,45 @@ fn standalone_mirror_copies_members_only_posts_unless_the_store_is_served_public
     drop(fixture.serve(&fixture.private));
     fixture.store.collect(&flags);
     assert_eq!(fixture.store.ids(), ids_of(&[posts, messages].concat()));
+}
+
+#[test]
+fn backup_of_members_only_posts_is_neither_served_publicly_nor_uploaded() {
+    for is_collector in [false, true] {
+        let mut fixture = Fixture::new();
+        let (posts, _) = fixture.post();
+        let mut flags = format!("--from {} --auth-key-file key", fixture.private_relay.url);
+        if is_collector {
+            flags += &format!(" --people {}", fixture.people.key(ALICE));
+        }
+        let mirror = |line: &str| {
+            CommandOutput::of(&mut fixture.store.0.command_of(MIRROR, &format!("--db db {line}")))
+        };
+        let copied = mirror(&format!("--once {flags}"));
+        assert!(copied.stderr.contains("is now for members only"), "{copied:?}");
+        assert_eq!(fixture.store.has([&posts[0]]), [true]);
+
+        let public = Relay::start("");
+        let uploaded = mirror(&format!("--once --dir up --from {}", public.url));
+        assert!(uploaded.stderr.contains("only members"), "{uploaded:?}");
+        assert!(ids_at(&public.url).is_empty());
+        let mut relay = fixture.store.0.command_of(RELAY, "--db db --listen 127.0.0.1:0");
+        let started = CommandOutput::of(&mut relay);
+        assert!(started.stderr.contains("is for members only"), "{started:?}");
+        drop(fixture.serve(&fixture.private));
+    }
+}
+
+#[test]
+fn backup_made_with_a_key_from_a_public_relay_can_be_served_publicly() {
+    let mut fixture = Fixture::new();
+    let upstream = Relay::start("auth.prompted = true");
+    let to_alice = json!([["p", fixture.people.key(ALICE)]]);
+    let events = [fixture.people.note(ALICE), fixture.people.event(BOB, 4, to_alice)];
+    fixture.people.log_in(ALICE, &upstream.url).publish_all(&events);
+    fixture.store.collect(&format!("--from {} --auth-key-file key", upstream.url));
+    assert_eq!(fixture.store.ids(), ids_of(&events));
+    assert_eq!(ids_at(&fixture.serve("").url), ids_of(&events[..1]));
 }
 
 #[test]

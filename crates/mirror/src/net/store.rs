@@ -14,6 +14,7 @@ use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, Timestamp, Viewer};
 use zeolite_reconcile::{FrameLimit, Initiator};
 use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
 
+use super::anonymous_access::AnonymousAccessCheck;
 use super::copy_counter::CopyRecorder;
 use super::pool::Pool;
 use super::records::Records;
@@ -85,6 +86,15 @@ pub trait LocalStore: Send + Sync + 'static {
     fn is_members_only(&self) -> bool {
         false
     }
+
+    /// Whether nothing records yet who may read the store. If an upstream serves its events only to the
+    /// mirror's key, the mirror then calls [`Self::make_members_only`] before it submits them.
+    fn is_unrestricted_backup(&self) -> bool {
+        false
+    }
+
+    /// Durably records that the store holds members-only events from this upstream. Blocks.
+    fn make_members_only(&self, _upstream_url: &str) {}
 
     /// Called before submitting history that the store used to reject. The result is dropped once those
     /// events have their outcomes.
@@ -177,9 +187,10 @@ impl<S: LocalStore> StoreWorker<S> {
         filter: Filter,
         results: mpsc::UnboundedSender<Input>,
         followed: mpsc::Sender<Vec<Event>>,
+        access_check: Option<AnonymousAccessCheck>,
     ) -> Self {
         let (submissions, submitted) = mpsc::unbounded_channel();
-        tokio::spawn(submit_in_order(Arc::clone(&store), submitted, results.clone()));
+        tokio::spawn(submit_in_order(Arc::clone(&store), submitted, results.clone(), access_check));
         Self {
             store,
             filter,
@@ -336,8 +347,12 @@ async fn submit_in_order<S: LocalStore>(
     store: Arc<S>,
     mut submitted: mpsc::UnboundedReceiver<Submission>,
     results: mpsc::UnboundedSender<Input>,
+    mut access_check: Option<AnonymousAccessCheck>,
 ) {
     while let Some((events, backfill)) = submitted.recv().await {
+        if let Some(check) = access_check {
+            access_check = Box::pin(check.run(&store, &events)).await;
+        }
         let ids: Vec<_> = events.iter().map(|event| event.view().id()).collect();
         let outcomes = store.submit(events).await;
         let results = results.clone();
@@ -387,6 +402,7 @@ mod tests {
                 Filter::default(),
                 results,
                 mpsc::channel(1).0,
+                None,
             )
         });
         drop(runtime);

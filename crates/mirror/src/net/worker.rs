@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use zeolite_client::{Connection, Connector, IncomingBatch, clock_origin};
 use zeolite_proto::{Event, EventId, Filter};
 
+use super::anonymous_access::AnonymousAccessCheck;
 use super::copy_counter::CopyRecorder;
 use super::pool::Pool;
 use super::records::SyncStatePersister;
@@ -185,7 +186,12 @@ impl<S: LocalStore> WorkerSetup<S> {
                 };
                 let copy_recorder =
                     self.session.as_ref().and_then(|session| session.copy_recorder.clone());
-                let store = StoreWorker::new(store, filter, results, follow);
+                let access_check = upstream_signer.map(|_| AnonymousAccessCheck {
+                    upstream: self.upstream.clone(),
+                    timeout: Duration::from_secs(self.settings.timeout_s),
+                    is_listed: self.session.as_ref().is_some_and(|session| session.is_listed),
+                });
+                let store = StoreWorker::new(store, filter, results, follow, access_check);
                 let store = store.in_pool(self.pool.clone(), copy_recorder);
                 (Machine::new(self.settings, seed), None, Some(store))
             }

@@ -17,6 +17,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use zeolite_policy::Moderation;
 use zeolite_proto::{Filter, Kind, Seq, Viewer};
@@ -396,6 +397,15 @@ pub fn remember_access(config: &Config, store: &Store) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Records that a mirror is about to store another relay's members-only events.
+pub(crate) fn make_members_only(store: &Store) {
+    // The mirrors of one process would otherwise write the same temporary file.
+    static WRITING: Mutex<()> = Mutex::new(());
+    let _guard = WRITING.lock();
+    let saved = Restrictions::read(store).ok().flatten().unwrap_or_default();
+    Restrictions { members_only: true, has_only_kinds: false, ..saved }.write(store);
+}
+
 /// Saves the previous private kinds, if opening the store has just overwritten them.
 pub(super) fn remember_former_kinds(store: &Store, former: &[Kind]) -> anyhow::Result<()> {
     if former == store.options().private_kinds || store.last_seq() == Seq::ZERO {
@@ -449,7 +459,7 @@ pub(crate) fn authenticated_kinds(config: &Config) -> Option<BTreeSet<Kind>> {
 }
 
 /// Like [`authenticated_kinds`], for a standalone mirror. Its store is public if a relay last
-/// served it publicly or `relay.urls` is set. Any other store is a backup, and is unrestricted.
+/// served it publicly or `relay.urls` is set. Any other store is a backup, and takes every kind.
 pub(crate) fn standalone_authenticated_kinds(
     config: &Config,
     store: &Store,

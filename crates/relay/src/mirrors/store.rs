@@ -339,6 +339,21 @@ impl LocalStore for MirroredStore {
         access::recorded_private_kinds(&self.store).is_none()
     }
 
+    fn is_unrestricted_backup(&self) -> bool {
+        // The configuration limits the key to the private kinds, and yet the mirror is not limited.
+        let is_backup = self.authenticated_kinds.is_none()
+            && access::authenticated_kinds(&self.link.borrow().config).is_some();
+        !self.is_in_relay && is_backup && !self.is_members_only()
+    }
+
+    fn make_members_only(&self, upstream_url: &str) {
+        access::make_members_only(&self.store);
+        tracing::warn!(
+            "{upstream_url} did not serve its events without the key, so this store is now for \
+             members only; a relay needs auth.members_only to start on it"
+        );
+    }
+
     fn own_urls(&self) -> Vec<String> {
         if !self.is_in_relay {
             return Vec::new();
