@@ -5,7 +5,6 @@ use std::sync::LazyLock;
 
 /// An optional x86-64 instruction set extension. Never enabled on other architectures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CpuFeature {
     /// `sha`: the SHA extensions, also known as SHA-NI.
     Sha,

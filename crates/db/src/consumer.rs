@@ -129,7 +129,6 @@ impl Drop for Consumer {
 /// Like the consumer, the stream keeps the database open. It ends only if the database stops because
 /// a callback has panicked.
 #[must_use = "a stream does nothing unless it is polled"]
-#[non_exhaustive]
 pub struct ConsumerStream {
     consumer: Consumer,
     /// Set while waiting at the end of the log. Resolves to false if the writer has stopped.

@@ -85,7 +85,6 @@ impl Drop for Observer {
 /// database is closed and all changes were read.
 #[derive(Debug)]
 #[must_use = "a stream does nothing unless it is polled"]
-#[non_exhaustive]
 pub struct ObserverStream {
     observer: Observer,
 }

@@ -12,7 +12,6 @@ use crate::op_counters::Step;
 /// A marker that stops deleted events from being stored again, in a form that another store can
 /// [import](crate::Admitter::add_tombstones).
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Tombstone {
     /// Covers one event, if `deleter` is its author or, for a gift wrap with recipients, a
     /// recipient.

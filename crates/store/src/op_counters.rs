@@ -9,7 +9,6 @@ const TESTED_ENTRIES_PER_STEP: u64 = 16;
 
 /// Operation counts for writes and [reads](Self::read_steps), excluding memtable merges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Work {
     /// Searches for an event, an address or a tombstone.
     pub lookups: u64,

@@ -189,7 +189,7 @@ fn summarize(report: Option<&RepairReport>) -> bool {
         ("archived events", report.archived),
         ("tombstones", report.tombstones),
     ];
-    for (name, RepairCount { kept, lost, .. }) in counts {
+    for (name, RepairCount { kept, lost }) in counts {
         terminal::say(format_args!("{kept:>12} {name} kept"));
         if let Some(lost) = lost {
             terminal::say(format_args!("{lost:>12} {name} lost"));

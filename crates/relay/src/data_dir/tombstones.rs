@@ -61,7 +61,7 @@ impl TombstoneLog {
         let mut known = self.lines.lock();
         let mut new = HashSet::new();
         let mut lines: Vec<_> =
-            tombstones.iter().filter(|it| is_loggable(it)).filter_map(to_line).collect();
+            tombstones.iter().filter(|it| is_loggable(it)).map(to_line).collect();
         lines.retain(|line| {
             let hash = self.hasher.hash_one(line);
             !known.contains(&hash) && new.insert(hash)
@@ -90,7 +90,7 @@ enum Line {
     Vanish { author: String, until: u64 },
 }
 
-fn to_line(tombstone: &Tombstone) -> Option<String> {
+fn to_line(tombstone: &Tombstone) -> String {
     let line = match tombstone {
         Tombstone::Event { id, deleter } => {
             Line::Event { id: id.to_string(), deleter: deleter.to_string() }
@@ -105,9 +105,8 @@ fn to_line(tombstone: &Tombstone) -> Option<String> {
         Tombstone::Vanish { author, until } => {
             Line::Vanish { author: author.to_string(), until: until.0 }
         }
-        _ => return None,
     };
-    Some(serde_json::to_string(&line).expect("strings and numbers become JSON"))
+    serde_json::to_string(&line).expect("strings and numbers become JSON")
 }
 
 /// Parses a log line. Returns `None` for the header, corruption or a later release's format.

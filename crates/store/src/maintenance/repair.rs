@@ -37,7 +37,6 @@ use crate::{Store, Writer};
 
 /// What a repair has kept, and what it has lost.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct RepairReport {
     pub events: RepairCount,
     pub archived: RepairCount,
@@ -52,7 +51,6 @@ pub struct RepairReport {
 
 /// How many items of one type a repair recovered and lost.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct RepairCount {
     pub kept: u64,
     /// The number lost, or `None` if the original count is unreadable.
@@ -61,7 +59,6 @@ pub struct RepairCount {
 
 /// Why a repair failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RepairError {
     #[error("{path}: {source}", path = path.display())]
     Io { path: PathBuf, source: io::Error },

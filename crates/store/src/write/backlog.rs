@@ -66,7 +66,6 @@ struct QueuedRemoval<R> {
 }
 
 /// One batch of a removal.
-#[non_exhaustive]
 pub struct RemovalStep<R> {
     pub admitted: Admitted,
     /// The ticket of the removal, if this batch completes it.
@@ -74,7 +73,6 @@ pub struct RemovalStep<R> {
 }
 
 /// One batch of the admitter's deferred work.
-#[non_exhaustive]
 pub struct BacklogStep<E> {
     pub admitted: Result<Admitted, WriteError>,
     /// The final outcomes of deferred deletions. After an error, all of them are reported as

@@ -382,7 +382,7 @@ impl AdmitterStage {
 
     fn continue_removals(&mut self) {
         match self.removals.backlog.removal_step(&mut self.admitter) {
-            Ok(Some(RemovalStep { admitted, done, .. })) => {
+            Ok(Some(RemovalStep { admitted, done })) => {
                 // Like a deletion, this may remove the stored copy of a duplicate.
                 self.publish(&admitted, Vec::new(), true);
                 self.commit(Some(admitted.pending), Vec::new(), done);
@@ -400,7 +400,7 @@ impl AdmitterStage {
     /// Removes what has expired, and continues with unfinished deletions and requests to vanish.
     fn expire(&mut self) {
         let has_deletions = self.removals.backlog.has_deferred();
-        let BacklogStep { admitted, ended, .. } = self.removals.backlog.step(&mut self.admitter);
+        let BacklogStep { admitted, ended } = self.removals.backlog.step(&mut self.admitter);
         let responses = ended.into_iter().map(|(origin, outcome)| Response { origin, outcome });
         let responses = responses.collect();
         match admitted {

@@ -24,7 +24,6 @@ const TOMBSTONE_BATCH_MAX: usize = 16_384;
 
 /// What became of the source's events in a merge.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct MergeReport {
     /// Events that the target did not have, and now has.
     pub added: u64,
