@@ -9,6 +9,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
+use anyhow::ensure;
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use self::admin_help::admin_help;
@@ -60,7 +61,7 @@ pub struct Settings {
     pub set: Vec<String>,
 }
 
-#[derive(Args, Debug, Default)]
+#[derive(Args, Clone, Debug, Default)]
 pub struct ServeArgs {
     /// IP address and port to listen on [default: 127.0.0.1:7447]
     #[arg(long, value_name = "ADDR")]
@@ -71,14 +72,6 @@ pub struct ServeArgs {
     /// With --temporary, load events from this file first (repeatable)
     #[arg(long, value_name = "FILE", long_help = SEED_HELP)]
     pub seed: Vec<PathBuf>,
-}
-
-/// The arguments that apply to `--temporary`.
-#[derive(Debug)]
-pub(crate) struct TemporaryArgs<'a> {
-    pub(crate) settings: &'a Settings,
-    pub(crate) listen: Option<&'a String>,
-    pub(crate) seeds: Vec<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -351,36 +344,29 @@ impl Cli {
         Ok(cli)
     }
 
-    /// Returns `--listen`, which may appear before or after `serve`.
-    pub fn listen(&self) -> Result<Option<&String>, &'static str> {
-        match (&self.command, &self.serve.listen) {
-            (Some(Command::Serve(args)), before) => Ok(args.listen.as_ref().or(before.as_ref())),
-            (Some(_), Some(_)) => Err("--listen only applies to serve"),
-            (_, listen) => Ok(listen.as_ref()),
-        }
-    }
-
-    /// Returns `None` without `--temporary`. Accepts the flags before or after `serve`.
-    pub(crate) fn temporary(&self) -> Result<Option<TemporaryArgs<'_>>, &'static str> {
-        let mut is_temporary = self.serve.temporary;
-        let mut seeds = self.serve.seed.clone();
+    /// Merges the flags of `serve`, which may appear before or after it.
+    pub(crate) fn serve_args(&self) -> anyhow::Result<ServeArgs> {
+        let mut args = self.serve.clone();
         match &self.command {
-            Some(Command::Serve(after_command)) => {
-                is_temporary |= after_command.temporary;
-                seeds.extend_from_slice(&after_command.seed);
+            None => {}
+            Some(Command::Serve(after)) => {
+                args.listen = after.listen.clone().or(args.listen);
+                args.temporary |= after.temporary;
+                args.seed.extend_from_slice(&after.seed);
             }
-            Some(_) if is_temporary || !seeds.is_empty() => {
-                return Err("--temporary and --seed only apply to serve");
+            Some(_) => {
+                ensure!(
+                    !args.temporary && args.seed.is_empty(),
+                    "--temporary and --seed only apply to serve"
+                );
+                ensure!(args.listen.is_none(), "--listen only applies to serve");
             }
-            _ => {}
         }
-        if is_temporary {
-            Ok(Some(TemporaryArgs { settings: &self.settings, listen: self.listen()?, seeds }))
-        } else if seeds.is_empty() {
-            Ok(None)
-        } else {
-            Err("--seed needs --temporary; to fill a permanent store, use `zeolite-relay import`")
-        }
+        ensure!(
+            args.temporary || args.seed.is_empty(),
+            "--seed needs --temporary; to fill a permanent store, use `zeolite-relay import`"
+        );
+        Ok(args)
     }
 }
 
@@ -404,7 +390,7 @@ mod tests {
         ] {
             let cli = Cli::try_parse_from(line.split(' ')).expect(line);
             assert_eq!(cli.settings.db.as_deref(), db, "{line}");
-            assert_eq!(cli.listen().expect(line).map(String::as_str), listen, "{line}");
+            assert_eq!(cli.serve_args().expect(line).listen.as_deref(), listen, "{line}");
         }
     }
 

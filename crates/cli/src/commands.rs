@@ -80,11 +80,13 @@ impl From<Exit> for ExitCode {
 /// Parses the process's command line, and runs the command.
 pub fn main() -> ExitCode {
     let cli = &Cli::read(std::env::args_os()).unwrap_or_else(|error| exit_with(&error));
-    match cli.temporary() {
-        Ok(None) => {}
-        Ok(Some(args)) => return finish(PROGRAM, temporary::main(&args)),
-        Err(message) => return finish(PROGRAM, Err(anyhow::Error::msg(message))),
-    }
+    let serve = match cli.serve_args() {
+        Ok(args) if args.temporary => {
+            return finish(PROGRAM, temporary::main(&args, &cli.settings));
+        }
+        Ok(args) => args,
+        Err(error) => return finish(PROGRAM, Err(error)),
+    };
     // `init` creates the configuration file, so it runs without loading one here.
     if let Some(Command::Init(args)) = &cli.command {
         return finish(PROGRAM, init::main(args, &cli.settings));
@@ -96,13 +98,10 @@ pub fn main() -> ExitCode {
             "warning: --set has no effect on the running relay; edit its config file instead",
         );
     }
-    let flags = match cli.listen() {
-        Ok(listen) => [("db", db.as_ref()), ("listen", listen)],
-        Err(message) => return finish(PROGRAM, Err(anyhow::Error::msg(message))),
-    };
     if let Some(Command::Mirror { flags }) = &cli.command {
         return crate::mirror::main_as_relay_command(&cli.settings, flags);
     }
+    let flags = [("db", db.as_ref()), ("listen", serve.listen.as_ref())];
     let resolved = configure(config.as_deref(), set, &flags)
         .or_else(|error| config_fallback::fallback_config(cli, error));
     let load = || identity::as_root(|| config::load(config.as_deref(), set, &flags));

@@ -24,18 +24,18 @@ use zeolite_relay::config::Resolved;
 use self::directory::Directory;
 use self::watchdog::Watchdog;
 use super::{Exit, FAILED, terminal};
-use crate::args::TemporaryArgs;
+use crate::args::{ServeArgs, Settings};
 
 /// Runs the temporary relay. The outer error is a usage or configuration error.
-pub(super) fn main(args: &TemporaryArgs<'_>) -> anyhow::Result<anyhow::Result<Exit>> {
-    let resolved = settings::load(args)?;
+pub(super) fn main(args: &ServeArgs, settings: &Settings) -> anyhow::Result<anyhow::Result<Exit>> {
+    let resolved = settings::load(args, settings)?;
     for warning in &resolved.warnings {
         terminal::warn(warning);
     }
-    Ok(run(args, resolved))
+    Ok(run(args, settings, resolved))
 }
 
-fn run(args: &TemporaryArgs<'_>, mut resolved: Resolved) -> anyhow::Result<Exit> {
+fn run(args: &ServeArgs, settings: &Settings, mut resolved: Resolved) -> anyhow::Result<Exit> {
     crash::explain(FAILED);
     // Install the signal handlers before creating anything that needs cleaning up.
     let watchdog = Watchdog::start()?;
@@ -44,12 +44,12 @@ fn run(args: &TemporaryArgs<'_>, mut resolved: Resolved) -> anyhow::Result<Exit>
     directory.remove_abandoned_siblings();
 
     resolved.config.db = directory.store();
-    seed::fill(&args.seeds, &resolved.config, watchdog.stop())?;
+    seed::fill(&args.seed, &resolved.config, watchdog.stop())?;
     if watchdog.stop().is_cancelled() {
         return Ok(Exit::Interrupted);
     }
     let load = || {
-        let mut resolved = settings::load(args)?;
+        let mut resolved = settings::load(args, settings)?;
         resolved.config.db = directory.store();
         Ok(resolved)
     };

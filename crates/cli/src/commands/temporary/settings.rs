@@ -8,7 +8,7 @@ use zeolite_proto::CpuFeature;
 use zeolite_relay::config::{self, Resolved};
 use zeolite_store::Durability;
 
-use crate::args::{Settings, TemporaryArgs};
+use crate::args::{ServeArgs, Settings};
 
 /// Size of the socket and query thread pools. Small, since dozens of relays may run at once.
 const WORKER_THREADS: usize = 2;
@@ -17,14 +17,14 @@ const WORKER_THREADS: usize = 2;
 const SEARCH_MS_MAX: u64 = 10_000;
 
 /// Loads the configuration. The caller must then point `db` at the temporary store.
-pub(super) fn load(args: &TemporaryArgs<'_>) -> anyhow::Result<Resolved> {
-    let Settings { db, config: file, set } = args.settings;
+pub(super) fn load(args: &ServeArgs, settings: &Settings) -> anyhow::Result<Resolved> {
+    let Settings { db, config: file, set } = settings;
     ensure!(
         db.is_none() && !has_key(set, "db"),
         "--temporary creates its own store, so it cannot be used with --db or --set db; fill that \
          store with --seed FILE, or omit --temporary"
     );
-    let flags = [("listen", args.listen)];
+    let flags = [("listen", args.listen.as_ref())];
     let mut resolved = config::load_without_environment(file.as_deref(), set, &flags)?;
     if resolved.is_given("db") {
         resolved.warnings.push("--temporary ignores db in the configuration".to_owned());
