@@ -61,6 +61,13 @@ pub struct Settings {
     pub set: Vec<String>,
 }
 
+impl Settings {
+    /// The keys that `--set` assigns.
+    pub(crate) fn set_keys(&self) -> impl Iterator<Item = &str> {
+        self.set.iter().filter_map(|pair| pair.split('=').next()).map(str::trim)
+    }
+}
+
 #[derive(Args, Clone, Debug, Default)]
 pub struct ServeArgs {
     /// IP address and port to listen on [default: 127.0.0.1:7447]

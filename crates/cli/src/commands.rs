@@ -92,8 +92,8 @@ pub fn main() -> ExitCode {
         return finish(PROGRAM, init::main(args, &cli.settings));
     }
     let Settings { db, config, set } = &cli.settings;
-    let is_db = |pair: &String| pair.split('=').next().is_some_and(|key| key.trim() == "db");
-    if matches!(cli.command, Some(Command::Reload | Command::Upgrade)) && !set.iter().all(is_db) {
+    let is_reload = matches!(cli.command, Some(Command::Reload | Command::Upgrade));
+    if is_reload && cli.settings.set_keys().any(|key| key != "db") {
         terminal::say(
             "warning: --set has no effect on the running relay; edit its config file instead",
         );

@@ -28,11 +28,8 @@ const INHERITED_SETTINGS: [&str; 4] = ["db", "listen", "clients.trusted_proxies"
 
 /// Runs `init`. The outer error is a usage error, and means that nothing was written.
 pub(crate) fn main(args: &InitArgs, settings: &Settings) -> anyhow::Result<anyhow::Result<Exit>> {
-    let is_inherited = |pair: &String| {
-        INHERITED_SETTINGS.contains(&pair.split('=').next().unwrap_or_default().trim())
-    };
     ensure!(
-        settings.set.iter().all(is_inherited),
+        settings.set_keys().all(|key| INHERITED_SETTINGS.contains(&key)),
         "init accepts --set only for {}; change other settings in the file afterwards",
         INHERITED_SETTINGS.join(", ")
     );

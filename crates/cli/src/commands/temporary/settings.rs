@@ -19,8 +19,9 @@ const SEARCH_MS_MAX: u64 = 10_000;
 /// Loads the configuration. The caller must then point `db` at the temporary store.
 pub(super) fn load(args: &ServeArgs, settings: &Settings) -> anyhow::Result<Resolved> {
     let Settings { db, config: file, set } = settings;
+    let is_set = |key: &str| settings.set_keys().any(|set| set == key);
     ensure!(
-        db.is_none() && !has_key(set, "db"),
+        db.is_none() && !is_set("db"),
         "--temporary creates its own store, so it cannot be used with --db or --set db; fill that \
          store with --seed FILE, or omit --temporary"
     );
@@ -29,7 +30,7 @@ pub(super) fn load(args: &ServeArgs, settings: &Settings) -> anyhow::Result<Reso
     if resolved.is_given("db") {
         resolved.warnings.push("--temporary ignores db in the configuration".to_owned());
     }
-    if args.listen.is_none() && !has_key(set, "listen") {
+    if args.listen.is_none() && !is_set("listen") {
         if resolved.is_given("listen") {
             let warning = "--temporary ignores listen in the configuration; use --listen";
             resolved.warnings.push(warning.to_owned());
@@ -39,11 +40,6 @@ pub(super) fn load(args: &ServeArgs, settings: &Settings) -> anyhow::Result<Reso
     resolved.warnings.extend(ignored_variables());
     apply_test_defaults(&mut resolved);
     Ok(resolved)
-}
-
-/// Whether any `--set` argument assigns `key`.
-fn has_key(set: &[String], key: &str) -> bool {
-    set.iter().any(|text| text.split_once('=').is_some_and(|(name, _)| name.trim() == key))
 }
 
 /// Returns a warning that lists the ignored `ZEOLITE_*` variables, if any are set.
