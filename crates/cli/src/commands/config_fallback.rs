@@ -45,7 +45,7 @@ pub(super) fn fallback_config(cli: &Cli, error: anyhow::Error) -> anyhow::Result
         terminal::warn(format_args!("{error:#}\nthis command does not need it"));
         return Ok(resolved);
     }
-    let Some(db) = find_store(&cli.settings, &resolved.config.db) else {
+    let Some(db) = find_store(&cli.settings, &resolved) else {
         return Err(anyhow!("{error:#}\nfix the file, or name the store with --db"));
     };
     terminal::warn(format_args!(
@@ -78,12 +78,10 @@ fn required_config(command: Option<&Command>) -> RequiredConfig {
     }
 }
 
-/// Returns the store's path, if unambiguous. `without_file` is `db` as resolved without the file.
-fn find_store(settings: &Settings, without_file: &Path) -> Option<PathBuf> {
-    let is_db = |pair: &String| pair.split('=').next().is_some_and(|key| key.trim() == "db");
-    let has_variable = env::vars_os().any(|(name, _)| name.eq_ignore_ascii_case("ZEOLITE_DB"));
-    if settings.db.is_some() || settings.set.iter().any(is_db) || has_variable {
-        return Some(without_file.into());
+/// Returns the store's path, if unambiguous. `without_file` is resolved from the other sources.
+fn find_store(settings: &Settings, without_file: &Resolved) -> Option<PathBuf> {
+    if without_file.is_given("db") {
+        return Some(without_file.config.db.clone());
     }
     let path = settings.config.clone().or_else(|| env::var_os("ZEOLITE_CONFIG").map(Into::into))?;
     let bytes = config::file_bytes(&path).ok()?;
@@ -91,7 +89,7 @@ fn find_store(settings: &Settings, without_file: &Path) -> Option<PathBuf> {
         text_file(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).replace('\0', ""));
     let db = match recover_db_setting(&text) {
         DbSetting::Set(db) => db,
-        DbSetting::NotSet if !mentions_store_path(&text) => without_file.into(),
+        DbSetting::NotSet if !mentions_store_path(&text) => without_file.config.db.clone(),
         DbSetting::NotSet | DbSetting::Ambiguous => return None,
     };
     is_store(&db).then_some(db)
