@@ -43,37 +43,24 @@ use zeolite_relay::cli::{crash, data_dir, identity, permissions};
 use zeolite_relay::config::{self, Config, Resolved};
 use zeolite_relay::service::{self, Loader};
 
-/// The result of a command that did not fail.
+/// The result of a command that did not fail. Each value is its exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    Done,
-    Usage,
+    Done = 0,
+    Usage = 2,
     /// The command finished but found a problem, such as corruption or rejected lines.
-    Findings,
-    Interrupted,
+    Findings = 3,
+    Interrupted = 130,
 }
 
 /// The exit code of a command that failed; standard error says why.
 pub const FAILED: u8 = 1;
 
-const FINDINGS_EXIT_CODE: u8 = 3;
-
 const PROGRAM: &str = "zeolite-relay";
-
-impl Exit {
-    fn code(self) -> u8 {
-        match self {
-            Self::Done => 0,
-            Self::Usage => 2,
-            Self::Findings => FINDINGS_EXIT_CODE,
-            Self::Interrupted => 130,
-        }
-    }
-}
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
-        Self::from(exit.code())
+        Self::from(exit as u8)
     }
 }
 
@@ -139,7 +126,7 @@ pub(crate) fn finish(program: &str, result: anyhow::Result<anyhow::Result<Exit>>
 fn run(command: Option<&Command>, resolved: Resolved, load: Loader<'_>) -> anyhow::Result<Exit> {
     // `check` and `serve` use the "problem found" exit code if a corrupt page crashes them.
     let reports_corruption = matches!(command, None | Some(Command::Serve(_) | Command::Check));
-    crash::explain(if reports_corruption { FINDINGS_EXIT_CODE } else { FAILED });
+    crash::explain(if reports_corruption { Exit::Findings as u8 } else { FAILED });
     if uses_default_store(command, &resolved) && Path::new(init::SERVICE_FILE).exists() {
         terminal::say(format_args!(
             "No store was named, so this command uses {}. The installed service reads {} instead. To \

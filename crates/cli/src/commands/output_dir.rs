@@ -106,7 +106,7 @@ impl Destination {
             if *is_unfinished {
                 let _best_effort = paths.remove();
                 terminal::print_error("interrupted; no copy was made");
-                process::exit(Exit::Interrupted.code().into());
+                process::exit(Exit::Interrupted as i32);
             }
         })?;
         Ok(())

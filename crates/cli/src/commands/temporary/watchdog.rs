@@ -80,9 +80,9 @@ impl Watchdog {
         let code = if directory::remove(self.directory.wait()).is_err() {
             FAILED
         } else if self.was_ready.load(Ordering::Relaxed) {
-            Exit::Done.code()
+            Exit::Done as u8
         } else {
-            Exit::Interrupted.code()
+            Exit::Interrupted as u8
         };
         process::exit(code.into());
     }
