@@ -89,21 +89,7 @@ fn send(relay: &AdminTarget, args: &AdminArgs, params: &[Value]) -> anyhow::Resu
     if args.dry_run {
         let effects = relay.call(&dry_run_request(&request))?;
         let effects = effects.map_err(|reason| anyhow!("{reason}; nothing was changed"))?.result;
-        if let Some(members) = effects["members"].as_u64() {
-            return terminal::print(format_args!("{members} members would be removed"));
-        }
-        terminal::print(format_args!("{} events would be removed", effects["events"]))?;
-        print_breakdown(&effects)?;
-        if let Some(codes) = effects["invitations"].as_u64() {
-            terminal::print(format_args!("{codes} invite codes would be closed"))?;
-        }
-        if matches!(follow_up(&request), Some(FollowUp::Disconnect(_))) {
-            terminal::print(format_args!(
-                "{} connections would be closed",
-                effects["connections"]
-            ))?;
-        }
-        return Ok(());
+        return print_effects(&args.method, &effects);
     }
     let effects = preview_ban(relay, &request)?;
     let Success { result, message } = relay.call(&request)?.map_err(anyhow::Error::msg)?;
@@ -120,18 +106,31 @@ fn send(relay: &AdminTarget, args: &AdminArgs, params: &[Value]) -> anyhow::Resu
     Ok(())
 }
 
-/// Tries the request on an empty local policy to learn its side effect. `None` if that fails.
-fn follow_up(request: &Value) -> Option<FollowUp> {
-    manage(&mut Moderation::default(), request.to_string().as_bytes()).ok()
-}
-
 /// The effects of a ban, or null for any other request.
 fn preview_ban(relay: &AdminTarget, request: &Value) -> anyhow::Result<Value> {
-    if !matches!(follow_up(request), Some(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_))) {
+    // Try the request on an empty local policy to learn its side effect.
+    let follow_up = manage(&mut Moderation::default(), request.to_string().as_bytes());
+    if !matches!(follow_up, Ok(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_))) {
         return Ok(Value::Null);
     }
     // Ignore a rejected dry run: other relays lack `dryrun`, and the ban reports its own errors.
     Ok(relay.call(&dry_run_request(request))?.map(|effects| effects.result).unwrap_or_default())
+}
+
+/// Prints the result of a dry run of `method`.
+fn print_effects(method: &str, effects: &Value) -> anyhow::Result<()> {
+    if let Some(members) = effects["members"].as_u64() {
+        return terminal::print(format_args!("{members} members would be removed"));
+    }
+    terminal::print(format_args!("{} events would be removed", effects["events"]))?;
+    print_breakdown(effects)?;
+    if let Some(codes @ 1..) = effects["invitations"].as_u64() {
+        terminal::print(format_args!("{codes} invite codes would be closed"))?;
+    }
+    if method == "blockip" {
+        terminal::print(format_args!("{} connections would be closed", effects["connections"]))?;
+    }
+    Ok(())
 }
 
 /// Prints a dry run's event counts by kind, author and exemption reason, where present.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use zeolite_settings::read;
 
 use super::list_input::{self, Entry};
-use super::{AdminTarget, Success, dry_run_request, print};
+use super::{AdminTarget, Success, dry_run_request, print, print_effects};
 use crate::commands::terminal;
 
 /// Keeps a batch below the relay's limit of 1 MiB per HTTP request, and its response small.
@@ -49,14 +49,8 @@ pub(super) fn preview(relay: &AdminTarget, method: &str, entries: &[Entry]) -> a
     }
     let total = |name: &str| effects.iter().filter_map(|it| it[name].as_u64()).sum::<u64>();
     terminal::say(format_args!("checked {} entries; nothing was changed", entries.len()));
-    terminal::print(format_args!("{} events would be removed", total("events")))?;
-    if let codes @ 1.. = total("invitations") {
-        terminal::print(format_args!("{codes} invite codes would be closed"))?;
-    }
-    if method == "blockip" {
-        terminal::print(format_args!("{} connections would be closed", total("connections")))?;
-    }
-    Ok(())
+    let totals = ["events", "invitations", "connections"].map(|name| (name, total(name)));
+    print_effects(method, &Value::from_iter(totals))
 }
 
 /// Fails if the relay would reject an entry. Relays that cannot tell in advance pass.
