@@ -167,15 +167,10 @@ pub(super) fn recover_events(
     dir: &Path,
     config: &Config,
 ) -> anyhow::Result<RepairReport> {
-    let template = match source.events() {
-        Some(_) => "{wide_bar} {pos}/{len} events (left: {eta})",
-        None => "{spinner} {pos} events",
-    };
-    let bar = terminal::progress_bar(source.events(), template);
-    let report =
-        source.repair(dir, store_options(config), now(), &mut |done| bar.set_position(done));
-    bar.finish_and_clear();
-    report.map_err(explain_error)
+    let bar = terminal::event_bar("recovering", source.events());
+    source
+        .repair(dir, store_options(config), now(), &mut |done| bar.set_position(done))
+        .map_err(explain_error)
 }
 
 /// Prints the recovered and lost counts. Returns true if nothing was lost or resurrected.

@@ -57,7 +57,7 @@ pub(crate) fn ignore_broken_pipe(written: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Creates a progress bar on stderr, if that is a terminal. It lasts until all clones are dropped.
+/// Creates a progress bar on stderr, if that is a terminal. Dropping the last clone clears it.
 pub(crate) fn progress_bar(length: Option<u64>, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is well formed");
     let bar = ProgressBar::with_draw_target(length, ProgressDrawTarget::hidden()).with_style(style);
@@ -70,6 +70,15 @@ pub(crate) fn progress_bar(length: Option<u64>, template: &str) -> ProgressBar {
         }
     });
     bar
+}
+
+/// A [`progress_bar`] that counts events, with a spinner if their `total` is unknown.
+pub(crate) fn event_bar(verb: &str, total: Option<u64>) -> ProgressBar {
+    let template = match total {
+        Some(_) => "{wide_bar} {pos}/{len} events (left: {eta})",
+        None => "{spinner} {pos} events",
+    };
+    progress_bar(total, &format!("{verb} {template}"))
 }
 
 /// Returns a token that the first SIGINT or SIGTERM cancels. A second signal exits immediately.

@@ -25,9 +25,8 @@ pub(super) fn copy_data_file(backup: &Backup, staging: &Path) -> io::Result<()> 
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
     inherit_owner(&path);
     let mut reader = io::BufReader::with_capacity(1 << 20, bar.wrap_read(&backup.data_file));
-    let copied = io::copy(&mut reader, &mut file).and_then(|_| file.sync_all());
-    bar.finish_and_clear();
-    copied
+    io::copy(&mut reader, &mut file)?;
+    file.sync_all()
 }
 
 /// Removes the events that a relay would remove for these bans, and returns their number.
@@ -64,16 +63,11 @@ pub(super) fn merge(
     writer: &mut Writer,
     bans: &Moderation,
 ) -> anyhow::Result<MergeReport> {
-    let template = match source.events() {
-        Some(_) => "merging {wide_bar} {pos}/{len} events (left: {eta})",
-        None => "merging {spinner} {pos} events",
-    };
-    let bar = terminal::progress_bar(source.events(), template);
+    let bar = terminal::event_bar("merging", source.events());
     let is_wanted = |event: EventRef<'_>| !is_banned(bans, event);
-    let report =
-        source.merge_into(store, writer, &is_wanted, now(), &mut |done| bar.set_position(done));
-    bar.finish_and_clear();
-    report.map_err(explain_error)
+    source
+        .merge_into(store, writer, &is_wanted, now(), &mut |done| bar.set_position(done))
+        .map_err(explain_error)
 }
 
 /// Finishes all removals, and writes everything to disk.
