@@ -1,15 +1,13 @@
 //! Builds the restored store's events: one store is the base, and the other is merged into it.
 
-use std::fs::OpenOptions;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use zeolite_policy::Moderation;
 use zeolite_proto::{EventRef, Timestamp};
 use zeolite_relay::cli::clock::now;
 use zeolite_store::{
-    ArchivePart, DATA_FILE, MergeReport, Removal, RepairSource, Store, Writer, inherit_owner,
+    ArchivePart, DATA_FILE, MergeReport, Removal, RepairSource, Store, Writer, create_private_file,
 };
 
 use super::source::Backup;
@@ -21,9 +19,7 @@ pub(super) fn copy_data_file(backup: &Backup, staging: &Path) -> io::Result<()> 
     let bytes = backup.data_file.metadata()?.len();
     let template = "copying the backup {wide_bar} {bytes}/{total_bytes} (left: {eta})";
     let bar = terminal::progress_bar(Some(bytes), template);
-    let path = staging.join(DATA_FILE);
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-    inherit_owner(&path);
+    let mut file = create_private_file(&staging.join(DATA_FILE))?;
     let mut reader = io::BufReader::with_capacity(1 << 20, bar.wrap_read(&backup.data_file));
     io::copy(&mut reader, &mut file)?;
     file.sync_all()
