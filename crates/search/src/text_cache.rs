@@ -5,8 +5,9 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use zeolite_proto::EventId;
 
 use crate::document::Fields;
@@ -27,16 +28,12 @@ struct Texts {
 impl TextCache {
     /// Returns the cached text or calls `read`. Waits only if the same event is being tokenised.
     pub(crate) fn get_or_read(&self, id: EventId, read: impl FnOnce() -> Fields) -> Arc<Fields> {
-        let cell = Arc::clone(self.lock().by_id.entry(id).or_default());
+        let cell = Arc::clone(self.0.lock().by_id.entry(id).or_default());
         Arc::clone(cell.get_or_init(|| {
             let fields = read();
-            self.lock().record_filled(id, RECENT_ENTRY_BYTES + fields.memory_bytes());
+            self.0.lock().record_filled(id, RECENT_ENTRY_BYTES + fields.memory_bytes());
             Arc::new(fields)
         }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Texts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -77,7 +74,7 @@ mod tests {
             is_read
         };
         assert!((0..200).all(is_read));
-        assert!(text_cache.lock().by_id.len() * text.as_str().len() <= RECENT_TEXT_BYTES_MAX);
+        assert!(text_cache.0.lock().by_id.len() * text.as_str().len() <= RECENT_TEXT_BYTES_MAX);
         assert!(!(100..200).any(is_read));
         assert!(is_read(0));
     }
