@@ -413,11 +413,8 @@ pub(crate) const CHUNK_BUCKETS: usize = if cfg!(test) { 3 } else { 64 };
 pub(crate) const CHUNK_BUCKETS_MAX: usize = 2 * CHUNK_BUCKETS;
 
 /// Maximum expired or vanished events awaiting removal that a NIP-77 view can exclude. Each costs
-/// one read and 47 bytes, or 49 MB in total. Removal is continuous, so there are rarely many.
+/// one read and 49 bytes, or 51 MB in total. Removal is continuous, so there are rarely many.
 pub(crate) const HIDDEN_EVENTS_MAX: usize = 1 << 20;
-
-/// A NIP-77 view stores one prefix sum per this many hidden events: 2 bytes per event.
-pub(crate) const HIDDEN_ITEMS_PER_PREFIX_SUM: usize = 16;
 
 /// A scan reads this many removed events before it starts to check the removal bitmap first.
 pub(crate) const STALE_READS_MAX: u64 = READ_BATCH_EVENTS as u64;

@@ -1,22 +1,18 @@
 //! Finds expired and vanished events that await removal, so that NIP-77 sets can exclude them.
 
 use zeolite_proto::{Seq, Timestamp};
-use zeolite_reconcile::Sum;
+use zeolite_reconcile::{Bound, Edge, Set, SetItem, SortedSet};
 
 use crate::accumulators::{ItemKey, Tally, Visibility};
 use crate::error::ReadError;
-use crate::limits::{HIDDEN_EVENTS_MAX, HIDDEN_ITEMS_PER_PREFIX_SUM};
+use crate::limits::HIDDEN_EVENTS_MAX;
 use crate::snapshot::Snapshot;
 use crate::tables::seq_key;
 use crate::tables::stored_bytes::StoredBytes;
 use crate::{Exempt, Store};
 
 /// A snapshot's expired and vanished events that await removal, sorted by timestamp and id.
-pub(crate) struct HiddenEvents {
-    keys: Vec<ItemKey>,
-    /// Prefix sums of the ids, one per [`HIDDEN_ITEMS_PER_PREFIX_SUM`] keys.
-    sums: Vec<Sum>,
-}
+pub(crate) struct HiddenEvents(SortedSet);
 
 impl HiddenEvents {
     /// Collects the hidden events. `None` if there are more than [`HIDDEN_EVENTS_MAX`] candidates.
@@ -29,7 +25,7 @@ impl HiddenEvents {
         // Read in log order, for page locality.
         seqs.sort_unstable();
         let options = &snapshot.inner.options;
-        let mut keys = Vec::with_capacity(seqs.len());
+        let mut items = Vec::with_capacity(seqs.len());
         for seq in seqs {
             let event = match snapshot.get_including_vanished(seq) {
                 Ok(Some(stored)) => stored.event,
@@ -38,41 +34,28 @@ impl HiddenEvents {
             };
             let is_in_part = part == Visibility::All || !options.is_private(event.kind());
             if is_in_part && (event.is_expired(now) || snapshot.is_vanished(event)) {
-                keys.push(ItemKey::of(event));
+                items.push(ItemKey::of(event).item());
             }
         }
-        Ok(Some(Self::new(keys)))
-    }
-
-    fn new(mut keys: Vec<ItemKey>) -> Self {
-        keys.sort_unstable();
-        keys.dedup();
-        let mut sum = Sum::ZERO;
-        let mut sums = vec![sum];
-        for keys in keys.chunks(HIDDEN_ITEMS_PER_PREFIX_SUM) {
-            sum = with_ids(sum, keys);
-            sums.push(sum);
-        }
-        Self { keys, sums }
+        Ok(Some(Self(SortedSet::new(items))))
     }
 
     /// The count and id sum of the hidden events that sort before `key`.
     pub(crate) fn below(&self, key: &ItemKey) -> Tally {
-        self.first(self.keys.partition_point(|hidden| hidden < key))
+        self.below_bound(&Bound::at_item(&key.item()))
     }
 
     pub(crate) fn total(&self) -> Tally {
-        self.first(self.keys.len())
+        self.below_bound(&Bound::INFINITY)
     }
 
-    fn first(&self, count: usize) -> Tally {
-        let at = count / HIDDEN_ITEMS_PER_PREFIX_SUM;
-        let rest = &self.keys[at * HIDDEN_ITEMS_PER_PREFIX_SUM..count];
-        Tally { count: count as u64, sum: with_ids(self.sums[at], rest) }
+    fn below_bound(&self, bound: &Bound) -> Tally {
+        let Ok(edge) = self.0.seek(&Edge::START, bound);
+        Tally { count: edge.index as u64, sum: edge.sum }
     }
 
-    pub(crate) fn contains(&self, key: &ItemKey) -> bool {
-        self.keys.binary_search(key).is_ok()
+    pub(crate) fn contains(&self, item: &SetItem) -> bool {
+        self.0.items().binary_search(item).is_ok()
     }
 }
 
@@ -99,10 +82,6 @@ impl Store {
         }
         Ok(bytes.all - bytes.exempt)
     }
-}
-
-fn with_ids(sum: Sum, keys: &[ItemKey]) -> Sum {
-    keys.iter().fold(sum, |sum, key| sum.with(&key.id().0))
 }
 
 /// The events that may be expired or vanished, according to the index. `None` if there are too

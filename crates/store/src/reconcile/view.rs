@@ -202,9 +202,7 @@ impl<'s> LiveView<'s> {
         }
         let item = |entry: &TimeIndexEntry| SetItem { timestamp: entry.time().0, id: entry.id().0 };
         let mut items: Vec<_> = entries.iter().map(item).collect();
-        if self.hidden.total() != Tally::default() {
-            items.retain(|item| !self.hidden.contains(&ItemKey::of_bound(&Bound::at_item(item))));
-        }
+        items.retain(|item| !self.hidden.contains(item));
         Ok(Some(items))
     }
 
