@@ -143,10 +143,6 @@ fn persisted(
     name: &str,
     rules: &[u8],
 ) -> Result<Option<u64>, ReadError> {
-    // Formats 1 to 4 used a different size formula.
-    if tables.rows.is_some() {
-        return Ok(None);
-    }
     let row = tables.meta.get(txn, name.as_bytes())?;
     let Some((sum, source)) = row.and_then(<[u8]>::split_first_chunk) else { return Ok(None) };
     let is_current = source == [rules, &log_state(tables, txn)?, SIZE_FORMULA_VERSION].concat();

@@ -87,8 +87,5 @@ fn empty_row_tables(
     for table in [index, time_index, graveyard] {
         table.clear(txn)?;
     }
-    // Discard the size totals, since formats 1 to 4 used a different formula.
-    tables.meta.delete(txn, meta::STORED_BYTES.as_bytes())?;
-    tables.meta.delete(txn, meta::EXEMPT_BYTES.as_bytes())?;
     Ok(())
 }
