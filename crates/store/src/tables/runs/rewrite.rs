@@ -10,7 +10,7 @@ use crate::error::ReadError;
 use crate::op_counters::Step;
 use crate::system::prefetch;
 use crate::tables::Tables;
-use crate::tables::removed::Removed;
+use crate::tables::removed::{Removed, retain};
 
 /// A sweep's position in one table, kept across transactions. Concurrent merges are harmless: their
 /// output has no entries that were already stale when the sweep began.
@@ -132,16 +132,13 @@ fn drop_stale<T: RunEntry>(
     entries: &mut Vec<T>,
     removed: &mut Removed<'_>,
 ) -> Result<u64, ReadError> {
-    let mut kept = 0;
     let mut excess = 0_u64;
     let mut greatest = 0;
-    for at in 0..entries.len() {
-        let is_stale = removed.contains(entries[at].seq())?;
+    retain(entries, |entry| {
+        let is_stale = removed.contains(entry.seq())?;
         excess = if is_stale { excess + 1 } else { excess.saturating_sub(1) };
         greatest = excess.max(greatest);
-        entries[kept] = entries[at];
-        kept += usize::from(!is_stale);
-    }
-    entries.truncate(kept);
+        Ok(!is_stale)
+    })?;
     Ok(greatest)
 }
