@@ -23,7 +23,7 @@ use self::reader::Reader;
 use self::shared::Channel;
 pub use self::shared::SharedConnections;
 use crate::connector::{Connector, Socket};
-use crate::incoming::{Incoming, IncomingBatch};
+use crate::incoming::Incoming;
 
 /// Capacity of the queue from the reader to the worker: at most 4 x 1.25 MB of JSON. While it is
 /// full the socket is not read, which applies TCP backpressure to the relay.
@@ -121,11 +121,6 @@ impl Connection {
 
     /// Waits for incoming messages. Stays pending while connected if `wants_messages` is false.
     pub async fn next(&mut self, wants_messages: bool) -> Vec<Incoming> {
-        self.next_batch(wants_messages).await.inputs
-    }
-
-    /// Like [`Self::next`], and also reports NIP-67's `auth` hint.
-    pub async fn next_batch(&mut self, wants_messages: bool) -> IncomingBatch {
         match &mut self.transport {
             Transport::Dedicated(socket) => socket.next(wants_messages).await,
             Transport::Shared(channel) => channel.next(&self.connector, wants_messages).await,
@@ -153,7 +148,7 @@ struct DedicatedSocket {
     /// Whether to fetch the relay's NIP-11 limits before connecting.
     asks_limits: bool,
     /// Incoming batches. Replaced on reconnect, which discards the old connection's messages.
-    incoming: Option<mpsc::Receiver<IncomingBatch>>,
+    incoming: Option<mpsc::Receiver<Vec<Incoming>>>,
     outgoing: Option<mpsc::UnboundedSender<Outgoing>>,
     task: Option<AbortOnDropHandle<()>>,
     is_connected: bool,
@@ -171,7 +166,7 @@ impl DedicatedSocket {
             let reason = match connector.open(asks_limits).await {
                 Ok((socket, limits)) => {
                     let connected = Incoming::Connected { wall: wall_clock(), limits };
-                    if incoming.send(IncomingBatch::of(connected)).await.is_err() {
+                    if incoming.send(vec![connected]).await.is_err() {
                         return;
                     }
                     let close_reason =
@@ -184,21 +179,21 @@ impl DedicatedSocket {
                 }
                 Err(error) => error.to_string(),
             };
-            _ = incoming.send(IncomingBatch::of(Incoming::Disconnected { reason })).await;
+            _ = incoming.send(vec![Incoming::Disconnected { reason }]).await;
         };
         self.incoming = Some(receiver);
         self.outgoing = Some(outgoing);
         self.task = Some(AbortOnDropHandle::new(tokio::spawn(task)));
     }
 
-    async fn next(&mut self, wants_messages: bool) -> IncomingBatch {
+    async fn next(&mut self, wants_messages: bool) -> Vec<Incoming> {
         let Some(incoming) = &mut self.incoming else { return std::future::pending().await };
         if self.is_connected && !wants_messages {
             return std::future::pending().await;
         }
         let lost = || Incoming::Disconnected { reason: "the connection is lost".to_owned() };
-        let batch = incoming.recv().await.unwrap_or_else(|| IncomingBatch::of(lost()));
-        self.is_connected = !matches!(batch.inputs[..], [Incoming::Disconnected { .. }]);
+        let batch = incoming.recv().await.unwrap_or_else(|| vec![lost()]);
+        self.is_connected = !matches!(batch[..], [Incoming::Disconnected { .. }]);
         if !self.is_connected {
             self.incoming = None;
             self.outgoing = None;
@@ -232,7 +227,7 @@ pub fn wall_clock() -> Timestamp {
 async fn serve(
     socket: Socket,
     buffer_limits: BufferLimits,
-    incoming: mpsc::Sender<IncomingBatch>,
+    incoming: mpsc::Sender<Vec<Incoming>>,
     to_write: mpsc::UnboundedReceiver<Outgoing>,
     pings: mpsc::UnboundedSender<Outgoing>,
 ) -> CloseReason {

@@ -172,7 +172,7 @@ impl Publisher {
                 self.upload.take_notice(&text, &self.client);
                 updates.push(Published::Notice(text.into()));
             }
-            Incoming::Received(_) | Incoming::Unreadable(_) => {}
+            Incoming::Received(_) | Incoming::AuthHint(_) | Incoming::Unreadable(_) => {}
         }
         Ok(())
     }

@@ -242,11 +242,6 @@ impl Machine {
         }
     }
 
-    /// Records that this side's relay serves more events after authentication (NIP-67).
-    pub(crate) fn handle_auth_hint(&mut self, side: Side) {
-        self.peer_of(side).has_auth_hint = true;
-    }
-
     /// Paces this side's uploads together with the process's other uploads to the same relay.
     pub(crate) fn share_upload_throttle(&mut self, side: Side, relay: &RelayAddress) {
         self.peer_of(side).upload.share_throttle(relay);

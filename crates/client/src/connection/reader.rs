@@ -19,7 +19,7 @@ use self::parsed::{Parsed, check_ids, parse};
 use super::buffer_limits::{BufferLimits, LargeMessagePermit};
 use super::{CloseReason, Outgoing, sanitise};
 use crate::connector::BandwidthMeter;
-use crate::incoming::IncomingBatch;
+use crate::incoming::Incoming;
 
 /// A relay that is silent for this long is pinged. Proxies often close a connection after 30 idle seconds.
 const PING_AFTER: Duration = Duration::from_secs(25);
@@ -41,7 +41,7 @@ pub(super) struct Reader {
     pub inflater: Option<Inflater>,
     pub meter: Option<BandwidthMeter>,
     pub buffer_limits: BufferLimits,
-    pub incoming: mpsc::Sender<IncomingBatch>,
+    pub incoming: mpsc::Sender<Vec<Incoming>>,
     pub pings: mpsc::UnboundedSender<Outgoing>,
     /// The payload of the relay's latest ping.
     pub latest_ping: watch::Sender<Vec<u8>>,

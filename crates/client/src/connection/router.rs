@@ -26,7 +26,7 @@ use zeolite_proto::{EventId, FromRelay, Timestamp};
 use self::auth::SharedAuth;
 use self::channel::{ChannelState, SLOTS_PER_CHANNEL};
 use self::outbound::{Outbound, Verb, split_channel_prefix, with_channel_prefix};
-use crate::incoming::{Incoming, IncomingBatch};
+use crate::incoming::Incoming;
 use crate::learned_limits::DEFAULT_SUBSCRIPTIONS_MAX;
 use crate::limits::RelayLimits;
 use crate::refusal::{denies_negentropy, is_subscription_limit_error};
@@ -56,7 +56,7 @@ pub(super) enum DetachReason {
 /// The drained contents of a channel's receive queue.
 #[derive(Debug, Default)]
 pub(super) struct ReceivedBatch {
-    pub batch: IncomingBatch,
+    pub batch: Vec<Incoming>,
     /// Set if the channel has been detached, and will receive nothing more.
     pub detached: Option<DetachReason>,
 }
@@ -279,17 +279,17 @@ impl Router {
         self.pending_writes.clear();
     }
 
-    pub(super) fn receive(&mut self, batch: IncomingBatch) {
+    pub(super) fn receive(&mut self, batch: Vec<Incoming>) {
         self.active_channels_mut().for_each(ChannelState::on_relay_activity);
-        for mut sub in batch.auth_hints {
-            let id = self.strip_channel_prefix(&mut sub);
-            if let Some(channel) = self.active_channels_mut().find(|channel| channel.id == id) {
-                channel.push_auth_hint(sub);
-            }
-        }
-        for input in batch.inputs {
+        for input in batch {
             match input {
                 Incoming::Received(message) => self.route(message),
+                Incoming::AuthHint(mut sub) => {
+                    let id = self.strip_channel_prefix(&mut sub);
+                    if let Some(channel) = self.active_channels_mut().find(|it| it.id == id) {
+                        channel.push(Incoming::AuthHint(sub));
+                    }
+                }
                 // Give an unparsable message to one channel only, so that it is counted once.
                 unreadable => {
                     if let Some(channel) =

@@ -20,7 +20,7 @@ use super::buffer_limits::{BufferLimits, LargeMessagePermits};
 use super::router::{DetachReason, Sharing};
 use super::shared_socket::{ChannelHandle, SharedSocket};
 use super::{Connection, Connector, Transport};
-use crate::incoming::IncomingBatch;
+use crate::incoming::Incoming;
 
 /// After this long without a failure, a channel's recovery starts again from the mildest step.
 const RECOVERY_RESET_AFTER: Duration = Duration::from_secs(600);
@@ -178,7 +178,7 @@ impl Channel {
         &mut self,
         connector: &Connector,
         wants_messages: bool,
-    ) -> IncomingBatch {
+    ) -> Vec<Incoming> {
         loop {
             let handle = match &self.state {
                 JoinState::None => return pending().await,
@@ -214,7 +214,7 @@ impl Channel {
                 (Some(DetachReason::SocketFull), _) => JoinState::Scheduled(Instant::now()),
                 _ => JoinState::None,
             };
-            if !received.batch.inputs.is_empty() {
+            if !received.batch.is_empty() {
                 return received.batch;
             }
         }

@@ -169,7 +169,7 @@ impl ChannelHandle {
     pub(super) async fn recv(&self) -> ReceivedBatch {
         loop {
             let received = self.socket.update(|state| state.router.take_received(self.id));
-            if !received.batch.inputs.is_empty() || received.detached.is_some() {
+            if !received.batch.is_empty() || received.detached.is_some() {
                 return received;
             }
             self.waker.notified().await;

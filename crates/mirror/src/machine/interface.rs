@@ -37,6 +37,8 @@ pub enum Input {
     Disconnected { reason: String },
     /// A message from the relay.
     Received(FromRelay),
+    /// An `EOSE` has said that the relay serves more events after authentication (NIP-67).
+    AuthHint,
     /// A message could not be parsed. Holds the error.
     Unreadable(String),
     /// The response to [`Effect::Reconcile`].
@@ -73,6 +75,7 @@ impl From<Incoming> for Input {
             Incoming::Connected { wall, limits } => Self::Connected { wall, limits },
             Incoming::Disconnected { reason } => Self::Disconnected { reason },
             Incoming::Received(message) => Self::Received(message),
+            Incoming::AuthHint(_) => Self::AuthHint,
             Incoming::Unreadable(why) => Self::Unreadable(why),
         }
     }

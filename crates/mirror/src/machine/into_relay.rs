@@ -148,6 +148,7 @@ impl DestinationRelay {
             }
             Input::Disconnected { reason } => self.on_disconnected(reason),
             Input::Received(message) if self.peer.is_up() => self.peer.receive(message),
+            Input::AuthHint => self.peer.has_auth_hint = true,
             Input::LoginSigned { id, event } => self.peer.send_login(id, &event),
             // A message that cannot be read is ignored. The request that waits for it times out.
             _ => {}

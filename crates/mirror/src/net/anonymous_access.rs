@@ -99,7 +99,7 @@ async fn request(connection: &mut Connection, sample: &Filter) -> Response {
                 }
                 Incoming::Received(FromRelay::Eose { .. } | FromRelay::Closed { .. })
                 | Incoming::Disconnected { .. } => return Response::Unclear,
-                Incoming::Received(_) | Incoming::Unreadable(_) => {}
+                Incoming::Received(_) | Incoming::AuthHint(_) | Incoming::Unreadable(_) => {}
             }
         }
     }

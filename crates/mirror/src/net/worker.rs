@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
-use zeolite_client::{Connection, Connector, IncomingBatch, clock_origin};
+use zeolite_client::{Connection, Connector, Incoming, clock_origin};
 use zeolite_proto::{Event, EventId, Filter};
 
 use super::anonymous_access::AnonymousAccessCheck;
@@ -302,10 +302,10 @@ impl<S: LocalStore> WorkerSetup<S> {
                     let inputs = events.into_iter().map(Input::LocalLive);
                     inputs.for_each(|input| worker.handle(Side::From, input));
                 }
-                Some(batch) = async { Some(worker.relay.as_mut()?.next_batch(true).await) } => {
+                Some(batch) = async { Some(worker.relay.as_mut()?.next(true).await) } => {
                     worker.handle_batch(Side::Into, batch);
                 }
-                batch = worker.upstream.next_batch(wants_messages) => {
+                batch = worker.upstream.next(wants_messages) => {
                     worker.handle_batch(Side::From, batch);
                 }
             }
@@ -360,12 +360,8 @@ impl<S: LocalStore> Worker<S> {
         }
     }
 
-    fn handle_batch(&mut self, side: Side, batch: IncomingBatch) {
-        // The hint goes first, so that an authentication later in the batch clears it.
-        if batch.has_auth_hint() {
-            self.machine.handle_auth_hint(side);
-        }
-        batch.inputs.into_iter().for_each(|incoming| self.handle(side, incoming.into()));
+    fn handle_batch(&mut self, side: Side, batch: Vec<Incoming>) {
+        batch.into_iter().for_each(|incoming| self.handle(side, incoming.into()));
     }
 
     fn handle(&mut self, side: Side, input: Input) {

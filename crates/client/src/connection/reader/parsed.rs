@@ -5,7 +5,7 @@ use zeolite_proto::{EoseHint, EventParser, FromRelay, UnhashedEvent};
 
 use crate::client::LIVE_SUB_PREFIX;
 use crate::connection::sanitise;
-use crate::incoming::{Incoming, IncomingBatch};
+use crate::incoming::Incoming;
 
 pub(super) enum Parsed {
     Checked(Incoming),
@@ -39,7 +39,7 @@ pub(super) fn parse(text: &[u8], parser: &mut EventParser) -> Parsed {
 }
 
 /// Verifies the ids of all unhashed events in one batch, preserving message order.
-pub(super) fn check_ids(messages: Vec<Parsed>) -> IncomingBatch {
+pub(super) fn check_ids(messages: Vec<Parsed>) -> Vec<Incoming> {
     let mut inputs = Vec::with_capacity(messages.len());
     let mut auth_hints = Vec::new();
     let mut placeholders = Vec::new();
@@ -48,7 +48,7 @@ pub(super) fn check_ids(messages: Vec<Parsed>) -> IncomingBatch {
         match message {
             Parsed::Checked(input) => inputs.push(input),
             Parsed::EoseWithAuthHint { sub, hint } => {
-                auth_hints.push(sub.clone());
+                auth_hints.push(Incoming::AuthHint(sub.clone()));
                 inputs.push(Incoming::Received(FromRelay::Eose { sub, hint }));
             }
             Parsed::Unhashed { sub, event } => {
@@ -63,7 +63,9 @@ pub(super) fn check_ids(messages: Vec<Parsed>) -> IncomingBatch {
         let message = checked.map(|event| FromRelay::Event { sub, event });
         inputs[index] = to_incoming(message.map_err(|error| error.to_string()));
     }
-    IncomingBatch { inputs, auth_hints }
+    // The hints go first, so that an authentication later in the batch clears them.
+    inputs.splice(..0, auth_hints);
+    inputs
 }
 
 fn to_incoming(parsed: Result<FromRelay, String>) -> Incoming {

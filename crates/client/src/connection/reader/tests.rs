@@ -9,11 +9,11 @@ use super::*;
 /// A running reader and the relay's end of its pipe, which buffers 64 kB.
 struct Fixture {
     relay: DuplexStream,
-    batches: mpsc::Receiver<IncomingBatch>,
+    batches: mpsc::Receiver<Vec<Incoming>>,
     task: JoinHandle<CloseReason>,
 }
 
-fn reader(buffer_limits: BufferLimits) -> (Reader, DuplexStream, mpsc::Receiver<IncomingBatch>) {
+fn reader(buffer_limits: BufferLimits) -> (Reader, DuplexStream, mpsc::Receiver<Vec<Incoming>>) {
     let (relay, stream) = duplex(64 << 10);
     let (incoming, batches) = mpsc::channel(1);
     let reader = Reader {
@@ -72,7 +72,7 @@ async fn message_limit_of_4_mib_applies_only_to_listed_relays() {
 
     let mut configured = spawn_reader(BufferLimits::Pooled { permits, is_listed: false });
     configured.relay.write_all(&neg_msg_frame(4 << 20)).await.unwrap();
-    assert_eq!(configured.batches.recv().await.unwrap().inputs.len(), 1);
+    assert_eq!(configured.batches.recv().await.unwrap().len(), 1);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use zeolite_proto::{EventId, FromRelay};
 use super::outbound::{Verb, with_channel_prefix};
 use super::{ChannelId, DetachReason, ReceivedBatch, Sharing};
 use crate::client::LIVE_SUB_PREFIX;
-use crate::incoming::{Incoming, IncomingBatch};
+use crate::incoming::Incoming;
 
 /// Subscription slots reserved per channel: one live subscription and one NIP-77 session.
 pub(super) const SLOTS_PER_CHANNEL: usize = 2;
@@ -70,7 +70,7 @@ pub(super) struct ChannelState {
     has_unacked_overflow: bool,
     /// Whether the relay has sent anything, to any channel, since this channel's last request.
     has_relay_activity: bool,
-    received: IncomingBatch,
+    received: Vec<Incoming>,
     queued_bytes: usize,
 }
 
@@ -218,11 +218,7 @@ impl ChannelState {
 
     pub(super) fn push(&mut self, input: Incoming) {
         self.queued_bytes += MESSAGE_OVERHEAD_BYTES;
-        self.received.inputs.push(input);
-    }
-
-    pub(super) fn push_auth_hint(&mut self, sub: Box<str>) {
-        self.received.auth_hints.push(sub);
+        self.received.push(input);
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -230,7 +226,7 @@ impl ChannelState {
     }
 
     pub(super) fn has_received(&self) -> bool {
-        !self.received.inputs.is_empty() || !self.is_active()
+        !self.received.is_empty() || !self.is_active()
     }
 
     pub(super) fn take_received(&mut self) -> ReceivedBatch {

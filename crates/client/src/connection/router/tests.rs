@@ -24,7 +24,7 @@ fn router(channels: u64, subscriptions_max: u64) -> Router {
 
 fn relay_sends(router: &mut Router, text: &str) {
     let message = FromRelay::parse(text, &mut EventParser::new()).unwrap();
-    router.receive(IncomingBatch::of(Incoming::Received(message)));
+    router.receive(vec![Incoming::Received(message)]);
 }
 
 fn received(router: &mut Router, id: ChannelId) -> Vec<String> {
@@ -39,9 +39,10 @@ fn received(router: &mut Router, id: ChannelId) -> Vec<String> {
         Incoming::Received(FromRelay::Ok { id, accepted, .. }) => {
             format!("ok {} {accepted}", id.0[0])
         }
+        Incoming::AuthHint(sub) => format!("auth hint {sub}"),
         other => format!("{other:?}"),
     };
-    router.take_received(id).batch.inputs.into_iter().map(show).collect()
+    router.take_received(id).batch.into_iter().map(show).collect()
 }
 
 fn req(sub: &str) -> String {
@@ -198,7 +199,7 @@ fn default_subscription_limit_allows_nine_channels() {
     for id in ids {
         let ReceivedBatch { batch, detached } = router.take_received(id);
         let expected = if id < 9 { (1, None) } else { (0, Some(DetachReason::SocketFull)) };
-        assert_eq!((batch.inputs.len(), detached), expected);
+        assert_eq!((batch.len(), detached), expected);
     }
     assert_eq!(router.join(Sharing::Shared, NOW), None);
     router.leave(3);
@@ -274,7 +275,7 @@ fn auth_hint_reaches_only_the_channel_of_its_subscription() {
     let mut router = router(2, 20);
     (0..2).for_each(|id| router.send(id, req("f1")));
     let opened: serde_json::Value = serde_json::from_str(&router.take_writes()[1]).unwrap();
-    let auth_hints = vec![opened[1].as_str().unwrap().into()];
-    router.receive(IncomingBatch { inputs: Vec::new(), auth_hints });
-    assert_eq!([0, 1].map(|id| router.take_received(id).batch.has_auth_hint()), [false, true]);
+    router.receive(vec![Incoming::AuthHint(opened[1].as_str().unwrap().into())]);
+    assert_eq!(received(&mut router, 0), NO_MESSAGES);
+    assert_eq!(received(&mut router, 1), ["auth hint f1"]);
 }

@@ -28,6 +28,7 @@ impl Machine {
             Input::Received(message) if self.connection == ConnectionState::Up => {
                 self.peer.receive(message)
             }
+            Input::AuthHint => self.peer.has_auth_hint = true,
             Input::Unreadable(error) => {
                 self.transfers.counts.invalid += 1;
                 self.progress.trouble = Some(format!("unreadable message: {error}"));
