@@ -333,9 +333,6 @@ impl CatchUp {
     }
 
     fn start_removals(&mut self, ctx: &mut Context<'_>) -> Stage {
-        if !self.removals.is_needed() {
-            return self.start_comparing(ctx);
-        }
         self.removals.begin_pass(ctx);
         Stage::Removals
     }

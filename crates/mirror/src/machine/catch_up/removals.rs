@@ -328,8 +328,4 @@ impl Removals {
         }
         true
     }
-
-    pub(super) fn is_needed(&self) -> bool {
-        !self.scopes.is_empty()
-    }
 }
