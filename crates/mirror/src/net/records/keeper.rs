@@ -47,7 +47,6 @@ pub(in crate::net) struct SyncStatePersister {
     saving: Option<JoinHandle<Result<Instant, BoxError>>>,
     next_save: Instant,
     next_policy_check: Instant,
-    has_warned: bool,
 }
 
 impl SyncStatePersister {
@@ -87,7 +86,6 @@ impl SyncStatePersister {
             saving: None,
             next_save: Instant::now(),
             next_policy_check: Instant::now() + POLICY_CHECK_INTERVAL,
-            has_warned: false,
         };
         if let Some(saved) = saved {
             machine.resume(saved.record);
@@ -182,15 +180,10 @@ impl SyncStatePersister {
     async fn end_save(&mut self) {
         let Some(saving) = self.saving.take() else { return };
         match saving.await {
-            Ok(Ok(next_save)) => {
-                self.next_save = next_save;
-                self.has_warned = false;
-            }
+            Ok(Ok(next_save)) => self.next_save = next_save,
             Ok(Err(error)) => {
                 self.saved_changes = 0;
-                if !std::mem::replace(&mut self.has_warned, true)
-                    && is_warning_due(&self.name, SAVE_WARNING)
-                {
+                if is_warning_due(&self.name, SAVE_WARNING) {
                     let file = self.path.display();
                     tracing::warn!(mirror = %self.name, %error, %file, "{SAVE_WARNING}");
                 }
