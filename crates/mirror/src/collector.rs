@@ -315,9 +315,7 @@ impl Collector {
 
     async fn read_lists(&mut self, checks_removals: bool) -> Result<Option<Lists>, LocalFailure> {
         let Some(mut reader) = self.lists.take() else { return Ok(None) };
-        let now = Timestamp(self.now().as_secs());
-        let reading =
-            spawn_blocking(move || (reader.read_if_changed(now, checks_removals), reader));
+        let reading = spawn_blocking(move || (reader.read_if_changed(checks_removals), reader));
         let (lists, reader) = reading.await?;
         self.lists = Some(reader);
         Ok(lists?)

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
-use zeolite_proto::{Event, EventRef, Filter, PubKey, Seq, Timestamp};
-use zeolite_store::{ReadError, Scan, SliceBudget};
+use zeolite_proto::{Event, EventRef, Filter, PubKey, Seq};
+use zeolite_store::{ReadError, SliceBudget};
 
 use super::own_events::OwnEvents;
 use crate::settings::Settings;
@@ -145,11 +145,10 @@ impl ListReader {
     /// lists that were removed rather than replaced, for example by a ban or expiry. Blocks.
     pub(super) fn read_if_changed(
         &mut self,
-        now: Timestamp,
         checks_removals: bool,
     ) -> Result<Option<Lists>, ReadError> {
         let Some(ListDependencies { everybody, without_list, seqs }) = &self.latest else {
-            return self.read(now).map(Some);
+            return self.read().map(Some);
         };
         let counts = |event: EventRef<'_>| match event.kind().0 {
             CONTACTS if without_list.contains(&event.pubkey()) => true,
@@ -171,7 +170,7 @@ impl ListReader {
             || self.own.history.refresh()?
             || (checks_removals && self.is_any_removed(seqs)?)
         {
-            return self.read(now).map(Some);
+            return self.read().map(Some);
         }
         self.scanned_seq = scanned_seq;
         Ok(None)
@@ -187,17 +186,14 @@ impl ListReader {
         Ok(false)
     }
 
-    fn read(&mut self, now: Timestamp) -> Result<Lists, ReadError> {
+    fn read(&mut self) -> Result<Lists, ReadError> {
         let scanned_seq = self.own.store.snapshot()?.ceiling();
         let mut seqs = Vec::new();
         let mut scan = |filter: Filter, found: &mut dyn FnMut(Event)| {
-            let mut scan = Scan::of_everything(&self.own.store, &[filter]);
-            let state = scan.slice(now, SliceBudget::UNLIMITED, &mut |seq, list| {
+            self.own.scan_with_seqs(&[filter], |seq, list| {
                 seqs.push(seq);
                 found(Event::from_stored(list));
-                true
-            });
-            state.map(drop)
+            })
         };
         let mut keys = self.own.people.clone();
         let mut hints = self.hints.clone();
