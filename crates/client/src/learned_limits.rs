@@ -155,10 +155,6 @@ impl LearnedLimits {
         self.lists
     }
 
-    pub fn set_lists(&mut self, lists: ListLimits) {
-        self.lists = lists;
-    }
-
     pub fn note_checked_people(&mut self, people: usize) {
         self.quirks.checked_people = self.quirks.checked_people.max(people);
     }
