@@ -34,7 +34,6 @@ pub struct Forbidden(String);
 
 /// The type of network that a relay is on. If its connections differ, the greatest variant wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Network {
     /// The public internet.
     #[default]

@@ -34,7 +34,6 @@ const DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// How much the run depends on a relay, which determines how long it is retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RelayRole {
     /// A live mirror's only upstream, or its destination. It is retried forever.
     Followed,

@@ -12,7 +12,6 @@ use crate::limits::RelayLimits;
 ///
 /// The message size limit is left out, because a stale one would hold back events that the relay accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ConnectionHints {
     results_max: Option<u64>,
     subscriptions_max: Option<u64>,

@@ -20,7 +20,6 @@ const FILTER_CHUNKS_MAX: usize = 2048;
 
 /// How to change a rejected request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum NextStep {
     /// Request these kinds separately from all others.
     SetKindsApart(Vec<Kind>),
