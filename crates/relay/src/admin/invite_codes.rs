@@ -12,7 +12,7 @@ use zeolite_settings::secrets::{SECRET_KEY, has_secret};
 use super::{Admin, Reply, invite_links};
 use crate::data_dir::invitations::LedgerGuard;
 use crate::data_dir::invitations::ledger::{
-    AsString, Change, Claim, InviteId, InviteState, InviteTerms, Ledger,
+    Change, Claim, InviteId, InviteState, InviteTerms, Ledger,
 };
 use crate::limits::{CUSTOM_INVITE_CODE_CHARS, LISTED_INVITE_CODES_MAX};
 use crate::system::clock;
@@ -36,7 +36,7 @@ impl Admin {
             "deleteclaim" => {
                 let code = known_code(&guard.ledger, params)?;
                 let state = guard.ledger.claim(&code).map(|(_, claim)| claim.state(0, |_| true));
-                self.save(guard, &[Change::Delete(AsString(InviteId::of(&code)))])?;
+                self.save(guard, &[Change::Delete(InviteId::of(&code))])?;
                 let message = match state {
                     Some(InviteState::Deleted | InviteState::Revoked) => {
                         "nothing changed: the code had ended already"

@@ -28,7 +28,7 @@ impl Admin {
         };
         let policy = self.app.policy.current();
         let state = claim.state(clock::now_ms(), |key| self.invites.may_invite(&policy, key));
-        let inviter = terms.inviter().or(self.invites.operator);
+        let inviter = terms.by.or(self.invites.operator);
         drop(guard);
         match state {
             InviteState::Open => {

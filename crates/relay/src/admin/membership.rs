@@ -17,7 +17,7 @@ use super::action::Action;
 use super::invite_codes::resolve_code;
 use crate::config::{Config, InvitesConfig};
 use crate::data_dir::invitations::LedgerGuard;
-use crate::data_dir::invitations::ledger::{AsString, Change, InviteState, InviteTerms, closures};
+use crate::data_dir::invitations::ledger::{Change, InviteState, InviteTerms, closures};
 use crate::limits::{INVITE_CODE_CHARS, INVITED_MEMBERS_MAX};
 use crate::system::{clock, random_bytes};
 
@@ -60,7 +60,7 @@ impl InviteRules {
         InviteTerms {
             at_ms: now_ms,
             code: random_bytes::<INVITE_CODE_CHARS>().into_iter().map(sign).collect(),
-            by: by.map(AsString),
+            by,
             expires_ms: self.settings.age_s_max.map(|age_s| now_ms + age_s * 1_000),
             uses_max: None,
             is_requested: false,
@@ -111,7 +111,7 @@ impl Admin {
         let now_ms = clock::now_ms();
         let may_invite = |key: &PubKey| self.invites.may_invite(&policy, key);
         let claim = guard.ledger.claim(code);
-        let inviter = claim.and_then(|(terms, _)| terms.inviter());
+        let inviter = claim.and_then(|(terms, _)| terms.by);
         let refusal = match claim.map(|(_, claim)| claim.state(now_ms, may_invite)) {
             Some(InviteState::Open) => None,
             Some(InviteState::Expired) => Some("that invite code is expired"),

@@ -14,7 +14,6 @@ use zeolite_proto::{EventId, EventParser, PubKey, UnhashedEvent};
 use super::Node;
 use super::peer::PeerNode;
 use super::requests::NodeRequest;
-use crate::data_dir::invitations::ledger::AsString;
 use crate::system::clock;
 
 /// Maximum number of ids per request, about 140 kB.
@@ -25,11 +24,11 @@ pub(super) type MissingIds = (Vec<EventId>, oneshot::Sender<Vec<EventId>>);
 
 /// What retention needs to know of an event: its author, kind and `created_at`.
 #[derive(Serialize, Deserialize)]
-pub(super) struct EventHeader(AsString<PubKey>, u16, u64);
+pub(super) struct EventHeader(PubKey, u16, u64);
 
 impl EventHeader {
     fn is_rejected_by(&self, policy: &Policy, parser: &mut EventParser) -> bool {
-        let Self(AsString(author), kind, created_at) = self;
+        let Self(author, kind, created_at) = self;
         let id = EventId([0; 32]);
         let json = format!(
             r#"{{"id":"{id}","pubkey":"{author}","created_at":{created_at},"kind":{kind},"tags":[],"content":"","sig":"{id}{id}"}}"#
@@ -41,17 +40,12 @@ impl EventHeader {
 
 impl Node {
     /// Handles [`NodeRequest::Headers`]. An entry is `None` if that event is not stored.
-    pub(super) fn headers(
-        &self,
-        ids: &[AsString<EventId>],
-    ) -> anyhow::Result<Vec<Option<EventHeader>>> {
+    pub(super) fn headers(&self, ids: &[EventId]) -> anyhow::Result<Vec<Option<EventHeader>>> {
         let snapshot = self.store.snapshot()?;
         let mut headers = Vec::with_capacity(ids.len());
-        for AsString(id) in ids {
+        for id in ids {
             let event = snapshot.by_id(id)?.map(|(_, event)| event);
-            headers.push(
-                event.map(|it| EventHeader(AsString(it.pubkey()), it.kind().0, it.created_at().0)),
-            );
+            headers.push(event.map(|it| EventHeader(it.pubkey(), it.kind().0, it.created_at().0)));
         }
         Ok(headers)
     }
@@ -80,7 +74,7 @@ impl Node {
         {
             return ids;
         }
-        let request = NodeRequest::Headers(ids.iter().copied().map(AsString).collect());
+        let request = NodeRequest::Headers(ids.clone());
         // If the request fails, download everything and check it then.
         let headers: Vec<Option<EventHeader>> =
             self.send_request(peer, request).await.unwrap_or_default();

@@ -9,7 +9,6 @@ use zeolite_proto::{Event, EventId};
 
 use super::Node;
 use super::requests::NodeRequest;
-use crate::data_dir::invitations::ledger::AsString;
 
 /// Maximum number of ids per request, about 140 kB.
 const REQUEST_IDS_MAX: usize = 2_048;
@@ -25,24 +24,21 @@ impl Node {
         };
         let ids: Vec<_> = events.iter().filter(needs_attribution).map(Event::id).collect();
         for ids in ids.chunks(REQUEST_IDS_MAX) {
-            let request = NodeRequest::Vouch(ids.iter().copied().map(AsString).collect());
-            let responses: Vec<Vec<AsString<EventId>>> = self.broadcast(request).await;
-            for AsString(id) in responses.iter().flatten() {
+            let request = NodeRequest::Vouch(ids.to_vec());
+            let responses: Vec<Vec<EventId>> = self.broadcast(request).await;
+            for id in responses.iter().flatten() {
                 quota.exempt(id);
             }
         }
     }
 
     /// Handles [`NodeRequest::Vouch`].
-    pub(super) fn member_events_among(
-        &self,
-        ids: Vec<AsString<EventId>>,
-    ) -> anyhow::Result<Vec<AsString<EventId>>> {
+    pub(super) fn member_events_among(&self, ids: Vec<EventId>) -> anyhow::Result<Vec<EventId>> {
         let Some(quota) = &self.app.non_member_quota else { return Ok(Vec::new()) };
         let mut vouched = Vec::new();
-        for AsString(id) in ids {
+        for id in ids {
             if self.store.contains(&id)? && !quota.has_charged(&id) {
-                vouched.push(AsString(id));
+                vouched.push(id);
             }
         }
         Ok(vouched)

@@ -14,7 +14,6 @@ use zeolite_store::{ArchivePart, Scan, ScanState, SliceBudget};
 
 use super::Node;
 use super::requests::NodeRequest;
-use crate::data_dir::invitations::ledger::AsString;
 use crate::data_dir::line_log::LogPosition;
 use crate::data_dir::removals::Entry;
 use crate::limits::PURGE_BATCH_EVENTS;
@@ -29,7 +28,7 @@ impl Node {
 
     /// Removes all events that this key has created so far, as [`Self::remove_events`] does.
     pub(crate) fn remove_author(&self, key: PubKey) -> anyhow::Result<()> {
-        self.replicate_removal(Entry::RemovedAuthor { at_ms: clock::now_ms(), key: AsString(key) })
+        self.replicate_removal(Entry::RemovedAuthor { at_ms: clock::now_ms(), key })
     }
 
     fn replicate_removal(&self, entry: Entry) -> anyhow::Result<()> {
@@ -80,7 +79,7 @@ impl Node {
             match entry {
                 Entry::Removed { ids, .. } => self.apply_to_events(ids)?,
                 Entry::RemovedAuthor { at_ms, key } => {
-                    self.apply_to_author(key.0, Timestamp(at_ms / 1000))?;
+                    self.apply_to_author(*key, Timestamp(at_ms / 1000))?;
                 }
                 Entry::Republished { .. } => {}
             }

@@ -23,7 +23,7 @@ use zeolite_proto::{EventId, Timestamp};
 
 use super::Node;
 use super::peer::PeerNode;
-use crate::data_dir::invitations::ledger::{AsString, Change};
+use crate::data_dir::invitations::ledger::Change;
 use crate::data_dir::line_log::LogPosition;
 use crate::data_dir::relay_key::SealedKey;
 use crate::data_dir::removals::Entry;
@@ -54,9 +54,9 @@ pub(super) enum NodeRequest {
     Invitations(LogPosition),
     MergeInvitations(Vec<Change>),
     /// Fetches the author, kind and `created_at` of each of these events.
-    Headers(Vec<AsString<EventId>>),
+    Headers(Vec<EventId>),
     /// Asks which of these events the node stores without charging the non-member quota.
-    Vouch(Vec<AsString<EventId>>),
+    Vouch(Vec<EventId>),
     /// Fetches a page of the removal log, starting at this position.
     Removals(LogPosition),
     /// Pushes a removal log entry. The response says whether it was persisted.

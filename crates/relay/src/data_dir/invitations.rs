@@ -19,7 +19,7 @@ use zeolite_policy::Guests;
 use zeolite_proto::PubKey;
 
 use self::files::LedgerFiles;
-use self::ledger::{AsString, Change, InviteId, InviteState, Ledger};
+use self::ledger::{Change, InviteId, InviteState, Ledger};
 use super::line_log::LineLog;
 
 pub(crate) const FILE: &str = "members.jsonl";
@@ -144,7 +144,7 @@ impl SavedLedger {
             }
         }
         closed.sort_by_key(|(_, at_ms)| *at_ms);
-        let deletions = closed.iter().map(|(code, _)| Change::Delete(AsString(InviteId::of(code))));
+        let deletions = closed.iter().map(|(code, _)| Change::Delete(InviteId::of(code)));
         Invitations::open(dir, Guests::default())?.lock().commit(&Vec::from_iter(deletions))?;
         Ok(closed)
     }

@@ -23,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use zeolite_cluster::limits::CLOCK_SKEW_S_MAX;
 use zeolite_proto::{EventId, EventRef, Kind, PubKey, Timestamp};
 
-use super::invitations::ledger::AsString;
 use super::line_log::{self, Flush, LineLog};
 
 const FILE: &str = "cluster-removals.jsonl";
@@ -46,7 +45,7 @@ pub(crate) enum Entry {
         ids: Vec<EventId>,
     },
     /// Removes all of the author's events dated up to `at_ms`.
-    RemovedAuthor { at_ms: u64, key: AsString<PubKey> },
+    RemovedAuthor { at_ms: u64, key: PubKey },
 }
 
 impl Entry {
@@ -141,7 +140,7 @@ impl RemovalState {
             Entry::Removed { at_ms, ids } => (LwwRegister::removed(*at_ms), ids),
             Entry::Republished { at_ms, ids } => (LwwRegister::republished(*at_ms), ids),
             Entry::RemovedAuthor { at_ms, key } => {
-                let is_new = self.authors.set_if_newer(&key.0.0, LwwRegister::removed(*at_ms));
+                let is_new = self.authors.set_if_newer(&key.0, LwwRegister::removed(*at_ms));
                 return is_new.then_some(entry);
             }
         };

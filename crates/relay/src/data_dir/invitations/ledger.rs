@@ -7,9 +7,6 @@
 //! code that isn't revoked. A revocation thus also undoes concurrent joins on other nodes.
 
 use std::collections::{BTreeSet, HashMap};
-use std::fmt;
-use std::num::ParseIntError;
-use std::str::FromStr;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -27,33 +24,16 @@ impl InviteId {
     }
 }
 
-impl fmt::Display for InviteId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.0)
-    }
-}
-
-impl FromStr for InviteId {
-    type Err = ParseIntError;
-
-    fn from_str(hex: &str) -> Result<Self, Self::Err> {
-        u128::from_str_radix(hex, 16).map(Self)
-    }
-}
-
-/// Serialises a value as a string, using `Display` and `FromStr`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct AsString<T>(pub(crate) T);
-
-impl<T: fmt::Display> Serialize for AsString<T> {
+impl Serialize for InviteId {
     fn serialize<S: serde::Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        out.collect_str(&self.0)
+        out.collect_str(&format_args!("{:032x}", self.0))
     }
 }
 
-impl<'de, T: FromStr<Err: fmt::Display>> Deserialize<'de> for AsString<T> {
+impl<'de> Deserialize<'de> for InviteId {
     fn deserialize<D: serde::Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        String::deserialize(from)?.parse().map(Self).map_err(serde::de::Error::custom)
+        let hex = String::deserialize(from)?;
+        u128::from_str_radix(&hex, 16).map(Self).map_err(serde::de::Error::custom)
     }
 }
 
@@ -63,17 +43,11 @@ pub(crate) struct InviteTerms {
     pub(crate) at_ms: u64,
     pub(crate) code: String,
     /// The inviter, or `None` if the code was created on the command line.
-    pub(crate) by: Option<AsString<PubKey>>,
+    pub(crate) by: Option<PubKey>,
     pub(crate) expires_ms: Option<u64>,
     pub(crate) uses_max: Option<usize>,
     /// The code was generated for a `REQ`, and may be reused for the same inviter's later ones.
     pub(crate) is_requested: bool,
-}
-
-impl InviteTerms {
-    pub(crate) fn inviter(&self) -> Option<PubKey> {
-        self.by.map(|key| key.0)
-    }
 }
 
 /// One ledger update, stored as a line of `members.jsonl`.
@@ -81,10 +55,10 @@ impl InviteTerms {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Change {
     Claim(InviteTerms),
-    Delete(AsString<InviteId>),
-    Revoke(AsString<InviteId>),
-    Join { key: AsString<PubKey>, claim: AsString<InviteId>, at_ms: u64 },
-    Leave { key: AsString<PubKey>, at_ms: u64 },
+    Delete(InviteId),
+    Revoke(InviteId),
+    Join { key: PubKey, claim: InviteId, at_ms: u64 },
+    Leave { key: PubKey, at_ms: u64 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -123,7 +97,7 @@ impl Claim {
                     InviteState::Expired
                 } else if terms.uses_max.is_some_and(|max| self.uses() >= max) {
                     InviteState::Used
-                } else if terms.inviter().is_some_and(|key| !may_invite(&key)) {
+                } else if terms.by.is_some_and(|key| !may_invite(&key)) {
                     InviteState::Orphaned
                 } else {
                     InviteState::Open
@@ -164,13 +138,13 @@ impl Ledger {
             Change::Claim(terms) => {
                 claim(&InviteId::of(&terms.code)).and_then(|it| it.terms.as_ref()) < Some(terms)
             }
-            Change::Delete(id) => claim(&id.0).is_none_or(|it| !it.is_deleted),
-            Change::Revoke(id) => claim(&id.0).is_none_or(|it| !it.is_revoked),
+            Change::Delete(id) => claim(id).is_none_or(|it| !it.is_deleted),
+            Change::Revoke(id) => claim(id).is_none_or(|it| !it.is_revoked),
             Change::Join { key, claim: id, at_ms } => {
-                self.membership_of(&key.0).joined < Some((*at_ms, id.0))
-                    || claim(&id.0).is_none_or(|it| !it.users.contains(&key.0))
+                self.membership_of(key).joined < Some((*at_ms, *id))
+                    || claim(id).is_none_or(|it| !it.users.contains(key))
             }
-            Change::Leave { key, at_ms } => self.membership_of(&key.0).left_ms < Some(*at_ms),
+            Change::Leave { key, at_ms } => self.membership_of(key).left_ms < Some(*at_ms),
         }
     }
 
@@ -179,24 +153,24 @@ impl Ledger {
         match change {
             Change::Claim(terms) => self.add_claim(terms),
             Change::Delete(id) => {
-                self.claims.entry(id.0).or_default().is_deleted = true;
+                self.claims.entry(*id).or_default().is_deleted = true;
                 Vec::new()
             }
             Change::Revoke(id) => {
-                let claim = self.claims.entry(id.0).or_default();
+                let claim = self.claims.entry(*id).or_default();
                 claim.is_revoked = true;
                 claim.users.iter().copied().collect()
             }
             Change::Join { key, claim, at_ms } => {
-                self.claims.entry(claim.0).or_default().users.insert(key.0);
-                let person = self.people.entry(key.0).or_default();
-                person.joined = person.joined.max(Some((*at_ms, claim.0)));
-                vec![key.0]
+                self.claims.entry(*claim).or_default().users.insert(*key);
+                let person = self.people.entry(*key).or_default();
+                person.joined = person.joined.max(Some((*at_ms, *claim)));
+                vec![*key]
             }
             Change::Leave { key, at_ms } => {
-                let person = self.people.entry(key.0).or_default();
+                let person = self.people.entry(*key).or_default();
                 person.left_ms = person.left_ms.max(Some(*at_ms));
-                vec![key.0]
+                vec![*key]
             }
         }
     }
@@ -208,14 +182,14 @@ impl Ledger {
         if claim.terms.as_ref() >= Some(terms) {
             return Vec::new();
         }
-        if let Some(key) = claim.terms.replace(terms.clone()).and_then(|old| old.inviter())
+        if let Some(key) = claim.terms.replace(terms.clone()).and_then(|old| old.by)
             && let Some(ids) = self.codes_by_inviter.get_mut(&key)
             && ids.remove(&id)
             && ids.is_empty()
         {
             self.codes_by_inviter.remove(&key);
         }
-        if let Some(key) = terms.inviter() {
+        if let Some(key) = terms.by {
             self.codes_by_inviter.entry(key).or_default().insert(id);
         }
         claim.users.iter().copied().collect()
@@ -225,7 +199,7 @@ impl Ledger {
         let (joined_ms, id) = self.current_join(key)?;
         let terms = self.claims[&id].terms.as_ref();
         let code = terms.map_or_else(Arc::default, |terms| terms.code.as_str().into());
-        Some(Guest::new(joined_ms, code, terms.and_then(InviteTerms::inviter)))
+        Some(Guest::new(joined_ms, code, terms.and_then(|terms| terms.by)))
     }
 
     fn current_join(&self, key: &PubKey) -> Option<(u64, InviteId)> {
@@ -261,11 +235,11 @@ impl Ledger {
 
     pub(crate) fn join(&self, key: PubKey, code: &str, now_ms: u64) -> Change {
         let at_ms = self.next_change_ms(&key, now_ms);
-        Change::Join { key: AsString(key), claim: AsString(InviteId::of(code)), at_ms }
+        Change::Join { key, claim: InviteId::of(code), at_ms }
     }
 
     pub(crate) fn leave(&self, key: PubKey, now_ms: u64) -> Change {
-        Change::Leave { key: AsString(key), at_ms: self.next_change_ms(&key, now_ms) }
+        Change::Leave { key, at_ms: self.next_change_ms(&key, now_ms) }
     }
 
     /// Each of `keys`, paired with each code that it has joined with and that may still admit
@@ -308,7 +282,7 @@ impl Ledger {
                 }
             }
         }
-        let changes = revoked.into_iter().map(|id| Change::Revoke(AsString(id)));
+        let changes = revoked.into_iter().map(Change::Revoke);
         (changes.filter(|change| self.is_new(change)).collect(), removed)
     }
 
@@ -327,7 +301,7 @@ impl Ledger {
 /// The changes that close the codes from [`Ledger::open_codes_used_by`].
 pub(crate) fn closures(used: &[(PubKey, InviteId)]) -> Vec<Change> {
     let ids: BTreeSet<_> = used.iter().map(|(_, id)| *id).collect();
-    ids.into_iter().map(|id| Change::Delete(AsString(id))).collect()
+    ids.into_iter().map(Change::Delete).collect()
 }
 
 fn with_terms(claim: &Claim) -> Option<(&InviteTerms, &Claim)> {

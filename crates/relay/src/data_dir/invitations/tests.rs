@@ -5,7 +5,7 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 use zeolite_testkit::{TestRng, for_seeds, temp_dir};
 
-use super::ledger::{AsString, InviteId, InviteState, InviteTerms};
+use super::ledger::{InviteId, InviteState, InviteTerms};
 use super::*;
 use crate::data_dir::backup_copies;
 
@@ -17,7 +17,7 @@ fn terms(code: &str, by: Option<u8>) -> InviteTerms {
     InviteTerms {
         at_ms: 1,
         code: code.into(),
-        by: by.map(|number| AsString(key(number))),
+        by: by.map(key),
         expires_ms: None,
         uses_max: None,
         is_requested: false,
@@ -35,8 +35,8 @@ fn guests(ledger: &Ledger) -> Vec<u8> {
 fn random_changes(rng: &mut TestRng) -> Vec<Change> {
     let change = |_| {
         let code = ["a", "b", "c\n\"é"][rng.random_range(0..3)];
-        let claim = AsString(InviteId::of(code));
-        let key = AsString(key(rng.random_range(0..5)));
+        let claim = InviteId::of(code);
+        let key = key(rng.random_range(0..5));
         let at_ms = rng.random_range(0..8);
         match rng.random_range(0..30) {
             0 => Change::Revoke(claim),

@@ -22,7 +22,7 @@ impl PolicyState {
     /// Checks the people whose joins and leaves were just saved, here or on another node.
     pub(super) fn close_codes_after(&self, changes: &[Change]) {
         let keys = Vec::from_iter(changes.iter().filter_map(|change| match change {
-            Change::Join { key, .. } | Change::Leave { key, .. } => Some(key.0),
+            Change::Join { key, .. } | Change::Leave { key, .. } => Some(*key),
             Change::Claim(_) | Change::Delete(_) | Change::Revoke(_) => None,
         }));
         if !keys.is_empty() {

@@ -15,20 +15,19 @@ use zeolite_policy::Moderation;
 use zeolite_proto::PubKey;
 
 use super::FILE;
-use crate::data_dir::invitations::ledger::AsString;
 use crate::data_dir::{backup_copies, read_file, read_json, replace_file, write_json};
 
 #[derive(Serialize, Deserialize)]
 struct BackupFile<M> {
     /// The last applied contents of `moderation.json`.
     moderation: M,
-    removed_pubkeys: BTreeSet<AsString<PubKey>>,
+    removed_pubkeys: BTreeSet<PubKey>,
 }
 
 pub(super) struct ModerationFile {
     dir: PathBuf,
     /// Keys that have been removed from the allowlist.
-    removed: BTreeSet<AsString<PubKey>>,
+    removed: BTreeSet<PubKey>,
     /// The files that existed on opening. Cleared by [`Self::repair`].
     found: Option<StateAtOpen>,
 }
@@ -84,10 +83,9 @@ impl ModerationFile {
         moderation: &Moderation,
         removed: &BTreeSet<PubKey>,
     ) -> io::Result<()> {
-        let removed = removed.iter().copied().map(AsString).collect();
         let json = moderation.to_json();
         replace_file(dir, FILE, &json)?;
-        Self { dir: dir.into(), removed, found: None }.try_write_backup(&json)
+        Self { dir: dir.into(), removed: removed.clone(), found: None }.try_write_backup(&json)
     }
 
     /// The keys that were on the allowlist before the loaded `moderation`. `None` if neither file
@@ -96,7 +94,7 @@ impl ModerationFile {
         if let StateAtOpen::Both { spare } = self.found.take()? {
             self.record_removed_keys(&spare, moderation);
         }
-        Some(self.removed.into_iter().map(|key| key.0).collect())
+        Some(self.removed)
     }
 
     /// Fails if the loaded `moderation` restores access to a key that the backup copy excludes.
@@ -154,14 +152,14 @@ impl ModerationFile {
     /// Returns the banned or removed keys whose access `new` restores.
     fn readmitted_keys(&self, old: &Moderation, new: &Moderation) -> Vec<PubKey> {
         let unbanned = old.banned_pubkeys.keys().copied();
-        let returned = self.removed.iter().map(|key| key.0).filter(|key| new.is_allowed(key));
+        let returned = self.removed.iter().copied().filter(|key| new.is_allowed(key));
         let keys = unbanned.chain(returned).filter(|key| !new.banned_pubkeys.contains_key(key));
         keys.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn record_removed_keys(&mut self, old: &Moderation, new: &Moderation) {
-        self.removed.retain(|key| !new.is_allowed(&key.0));
-        self.removed.extend(old.allowed_pubkeys().filter(|key| !new.is_allowed(key)).map(AsString));
+        self.removed.retain(|key| !new.is_allowed(key));
+        self.removed.extend(old.allowed_pubkeys().filter(|key| !new.is_allowed(key)));
     }
 
     fn write_backup(&self, json: &str) {
@@ -182,9 +180,7 @@ fn read(dir: &Path) -> anyhow::Result<Option<Moderation>> {
     Ok(Some(Moderation::from_json(&json)?))
 }
 
-pub(super) fn read_backup(
-    dir: &Path,
-) -> anyhow::Result<Option<(Moderation, BTreeSet<AsString<PubKey>>)>> {
+pub(super) fn read_backup(dir: &Path) -> anyhow::Result<Option<(Moderation, BTreeSet<PubKey>)>> {
     let spare_dir = dir.join(backup_copies::DIR);
     if !spare_dir.is_dir() {
         return Ok(None);

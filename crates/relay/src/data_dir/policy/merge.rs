@@ -29,7 +29,7 @@ impl SavedModeration {
     /// Reads only the spare copy, which must exist.
     pub(in crate::data_dir) fn read_spare(dir: &Path) -> anyhow::Result<Option<Self>> {
         let (moderation, removed) = read_backup(dir)?.context("there is no spare copy")?;
-        Ok(Some(Self { moderation, removed: removed.into_iter().map(|key| key.0).collect() }))
+        Ok(Some(Self { moderation, removed }))
     }
 
     pub(in crate::data_dir) fn write(&self, dir: &Path) -> anyhow::Result<()> {

@@ -36,8 +36,7 @@ fn only_a_later_publication_undoes_a_removal() {
 #[test]
 fn author_removal_exempts_later_events_and_vanish_requests() {
     let mut marks = RemovalState::default();
-    marks
-        .merge(Entry::RemovedAuthor { at_ms: 100_999, key: AsString(event(1, 0).view().pubkey()) });
+    marks.merge(Entry::RemovedAuthor { at_ms: 100_999, key: event(1, 0).view().pubkey() });
     for (kind, created_at, is_removed) in [(1, 100, true), (1, 101, false), (62, 100, false)] {
         assert_eq!(marks.removed_at_ms(event(kind, created_at).view()).is_some(), is_removed);
     }
@@ -54,7 +53,7 @@ fn nodes_converge_despite_reordered_entries_and_truncated_file() {
             let at_ms = rng.random_range(1..20) * 1000;
             let ids = events.iter().filter(|_| rng.random_bool(0.2)).map(Event::id).collect();
             entries.push(match rng.random_range(0..7) {
-                0 => Entry::RemovedAuthor { at_ms, key: AsString(events[0].view().pubkey()) },
+                0 => Entry::RemovedAuthor { at_ms, key: events[0].view().pubkey() },
                 1..4 => Entry::Removed { at_ms, ids },
                 _ => Entry::Republished { at_ms, ids },
             });
