@@ -85,44 +85,32 @@ pub(crate) fn is_loggable(tombstone: &Tombstone) -> bool {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
-    Event { id: String, deleter: String },
-    Versions { kind: u16, author: String, d: String, created_at: u64, id: String },
-    Vanish { author: String, until: u64 },
+    Event { id: EventId, deleter: PubKey },
+    Versions { kind: u16, author: PubKey, d: String, created_at: Timestamp, id: EventId },
+    Vanish { author: PubKey, until: Timestamp },
 }
 
 fn to_line(tombstone: &Tombstone) -> String {
-    let line = match tombstone {
-        Tombstone::Event { id, deleter } => {
-            Line::Event { id: id.to_string(), deleter: deleter.to_string() }
+    let line = match *tombstone {
+        Tombstone::Event { id, deleter } => Line::Event { id, deleter },
+        Tombstone::Versions { ref address, created_at, id } => {
+            let d = STANDARD.encode(&address.d);
+            Line::Versions { kind: address.kind.0, author: address.author, d, created_at, id }
         }
-        Tombstone::Versions { address, created_at, id } => Line::Versions {
-            kind: address.kind.0,
-            author: address.author.to_string(),
-            d: STANDARD.encode(&address.d),
-            created_at: created_at.0,
-            id: id.to_string(),
-        },
-        Tombstone::Vanish { author, until } => {
-            Line::Vanish { author: author.to_string(), until: until.0 }
-        }
+        Tombstone::Vanish { author, until } => Line::Vanish { author, until },
     };
     serde_json::to_string(&line).expect("strings and numbers become JSON")
 }
 
 /// Parses a log line. Returns `None` for the header, corruption or a later release's format.
 pub(crate) fn from_line(line: &str) -> Option<Tombstone> {
-    let key = |hex: String| PubKey::from_hex(&hex).ok();
-    let event = |hex: String| EventId::from_hex(&hex).ok();
     Some(match serde_json::from_str(line).ok()? {
-        Line::Event { id, deleter } => Tombstone::Event { id: event(id)?, deleter: key(deleter)? },
+        Line::Event { id, deleter } => Tombstone::Event { id, deleter },
         Line::Versions { kind, author, d, created_at, id } => {
-            let d = STANDARD.decode(d).ok()?.into();
-            let address = Address { kind: Kind(kind), author: key(author)?, d };
-            Tombstone::Versions { address, created_at: Timestamp(created_at), id: event(id)? }
+            let address = Address { kind: Kind(kind), author, d: STANDARD.decode(d).ok()?.into() };
+            Tombstone::Versions { address, created_at, id }
         }
-        Line::Vanish { author, until } => {
-            Tombstone::Vanish { author: key(author)?, until: Timestamp(until) }
-        }
+        Line::Vanish { author, until } => Tombstone::Vanish { author, until },
     })
 }
 
