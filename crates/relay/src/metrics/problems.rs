@@ -9,7 +9,6 @@
 mod conditions;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -62,8 +61,6 @@ pub struct Problem {
 #[derive(Default)]
 pub(crate) struct Problems {
     entries: Mutex<BTreeMap<Condition, Entry>>,
-    /// One bit for each key of `entries`, so that reporting "no problem" takes no lock.
-    present: AtomicU64,
 }
 
 struct Entry {
@@ -79,8 +76,8 @@ impl Problems {
         let causes = Vec::from_iter(causes);
         if !causes.is_empty() {
             self.raise(condition, Entry { causes, expires: None });
-        } else if self.present.load(Ordering::Relaxed) & condition.bit() != 0 {
-            self.resolve(&mut self.entries.lock(), condition);
+        } else {
+            Self::resolve(&mut self.entries.lock(), condition);
         }
     }
 
@@ -103,7 +100,7 @@ impl Problems {
         for &condition in Condition::ALL {
             let expires = entries.get(&condition).and_then(|entry| entry.expires);
             if expires.is_some_and(|expires| expires <= now) {
-                self.resolve(&mut entries, condition);
+                Self::resolve(&mut entries, condition);
             }
         }
     }
@@ -145,14 +142,12 @@ impl Problems {
             }
         }
         entries.insert(condition, entry);
-        self.present.fetch_or(condition.bit(), Ordering::Relaxed);
     }
 
-    fn resolve(&self, entries: &mut BTreeMap<Condition, Entry>, condition: Condition) {
+    fn resolve(entries: &mut BTreeMap<Condition, Entry>, condition: Condition) {
         if entries.remove(&condition).is_some() {
             tracing::info!(problem = condition.name(), "the problem is resolved");
         }
-        self.present.fetch_and(!condition.bit(), Ordering::Relaxed);
     }
 }
 

@@ -186,14 +186,6 @@ conditions! {
          remove it with `admin banevent`.";
 }
 
-const _: () = assert!(Condition::ALL.len() <= u64::BITS as usize);
-
-impl Condition {
-    pub(super) fn bit(self) -> u64 {
-        1 << self as u32
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
