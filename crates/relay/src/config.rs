@@ -68,12 +68,7 @@ pub(crate) struct RulesDigest {
 
 /// A `[[mirror]]` table as the operator wrote it, for detecting edits on reload. Unlike the
 /// resolved settings, it doesn't depend on the current time or on the table's position in the file.
-#[derive(Clone, PartialEq)]
-pub(crate) struct RawMirrorTable {
-    settings: zeolite_mirror::Settings,
-    /// Unparsed `since` and `until`, because a relative time resolves differently on each load.
-    times: Vec<(&'static str, Option<String>)>,
-}
+pub(crate) type RawMirrorTable = BTreeMap<String, Value>;
 
 impl Resolved {
     /// Formats the effective configuration as TOML, with the source of each value. Secrets are
@@ -123,17 +118,11 @@ impl Resolved {
     }
 
     pub(crate) fn raw_mirror_table(&self, at: usize) -> RawMirrorTable {
-        let mut settings = zeolite_mirror::Settings::default();
-        let mut times = Vec::new();
-        for Setting { name, key, mut set, .. } in settings.settings(&format!("mirror.{at}")) {
-            let Some(value) = self.values.get(&key) else { continue };
-            if matches!(name, "since" | "until") {
-                times.push((name, text(value)));
-            } else {
-                let _was_valid_at_the_load = set(value);
-            }
-        }
-        RawMirrorTable { settings, times }
+        let prefix = format!("mirror.{at}.");
+        let in_table = |(key, value): (&String, &Value)| {
+            Some((key.strip_prefix(&prefix)?.to_owned(), value.clone()))
+        };
+        self.values.iter().filter_map(in_table).collect()
     }
 
     /// Whether the file, a variable or a flag sets this key, even to its default.
