@@ -1,12 +1,12 @@
 //! The data that the `status` command reports about a running relay.
 
 pub(super) mod checks;
-mod retention_rules;
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use zeolite_policy::RetentionRule;
+use zeolite_settings::{Setting, Table, Value};
 
-use self::retention_rules::ReportedRule;
 use super::{HttpState, metrics_port};
 use crate::admin::AccessSummary;
 use crate::ingest::plugin::PolicyRefusal;
@@ -50,14 +50,25 @@ pub struct RelayStatus {
     pub history_s: Option<u64>,
     /// The size limit in force, and its use. `None` without a limit.
     pub size_limit: Option<SizeUsage>,
-    retention: Vec<ReportedRule>,
+    retention: Vec<serde_json::Value>,
 }
 
 impl RelayStatus {
     /// The `[[retention]]` rules in force. `None` if this release cannot read one of them.
     pub fn retention_rules(&self) -> Option<Vec<RetentionRule>> {
-        self.retention.iter().map(ReportedRule::parse).collect()
+        self.retention.iter().map(read_rule).collect()
     }
+}
+
+/// Parses a serialised rule as if it were a `[[retention]]` table.
+fn read_rule(fields: &serde_json::Value) -> Option<RetentionRule> {
+    let mut rule = RetentionRule::default();
+    for Setting { name, mut set, .. } in rule.settings("") {
+        if !fields[name].is_null() {
+            set(&Value::deserialize(&fields[name]).ok()?).ok()?;
+        }
+    }
+    Some(rule)
 }
 
 impl HttpState {
@@ -81,8 +92,29 @@ impl HttpState {
             config_error: None,
             history_s: history_since.map(|since| clock::steady().0.saturating_sub(since.0)),
             size_limit: SizeUsage::current(&app.store, &app.policy, &app.metrics),
-            retention: self.config.retention.iter().map(ReportedRule::new).collect(),
+            retention: self.config.retention.iter().map(|rule| json!(rule)).collect(),
             policy_refusals: Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::PubKey;
+
+    use super::*;
+
+    #[test]
+    fn retention_rule_survives_serialisation() {
+        let rule = RetentionRule {
+            kinds: vec!["1".parse().unwrap(), "1000-1999".parse().unwrap()],
+            authors: [PubKey([1; 32])].into(),
+            except_kinds: vec!["1059".parse().unwrap()],
+            except_authors: [PubKey([2; 32])].into(),
+            age_s_max: Some(86_400),
+        };
+        for rule in [rule, RetentionRule::default()] {
+            assert_eq!(read_rule(&json!(rule)), Some(rule));
         }
     }
 }
