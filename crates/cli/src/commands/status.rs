@@ -199,7 +199,7 @@ fn access_lines(access: &AccessSummary) -> Vec<Line> {
     let who = |audience| match audience {
         Audience::Members => "only members",
         Audience::LoggedIn => "everyone, after a login",
-        _ => "everyone",
+        Audience::Everyone => "everyone",
     };
     let mut lines =
         vec![("read", who(access.read).to_owned()), ("write", who(access.write).to_owned())];

@@ -10,7 +10,6 @@ use crate::system::clock;
 /// The group of clients that is allowed to read or to write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Audience {
     Everyone,
     /// Any authenticated client (NIP-42).
@@ -36,7 +35,6 @@ impl Audience {
 
 /// Who may read, write and join.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AccessSummary {
     pub read: Audience,
     pub write: Audience,

@@ -41,7 +41,6 @@ use crate::system::clock::now_ms;
 
 /// How the current store relates to the backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Relation {
     /// The backup was made from this store, so the store's decisions are the later ones.
     Same,

@@ -18,7 +18,6 @@ use crate::upkeep::retention::size_limit::SizeUsage;
 
 /// A running relay's report to the `status` command.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RelayStatus {
     pub version: String,
     pub process: u32,

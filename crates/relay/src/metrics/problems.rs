@@ -25,7 +25,6 @@ const RELOAD_GRACE: Duration = Duration::from_secs(10);
 /// How urgent a problem is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Severity {
     /// Users are affected now.
     Error,
@@ -45,7 +44,6 @@ impl Severity {
 
 /// A problem that a running relay has now.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Problem {
     /// A stable name from `docs/reference/problems.md`, such as `store_full`.
     pub condition: String,

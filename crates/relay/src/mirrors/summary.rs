@@ -21,7 +21,6 @@ const PROTECTED_ADVICE: &str = "to back them up, add a [[mirror]] table that lis
 
 /// One mirror's entry in the output of `status`.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct MirrorSummary {
     pub name: String,
     /// The mirror's direction, upstream and phase, in human-readable form.
@@ -52,7 +51,6 @@ pub struct MirrorSummary {
 /// The totals of a collector. [`Collection`] explains them.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CollectorSummary {
     pub people: u64,
     pub people_without_list: u64,
@@ -69,7 +67,6 @@ pub struct CollectorSummary {
 /// The sync status of one upstream. `url` and `reason` may be untrusted input.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct UpstreamSummary {
     /// The upstream's URL. If it is configured, a short hash replaces the path, which may be
     /// secret.

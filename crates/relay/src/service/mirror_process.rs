@@ -20,7 +20,6 @@ use crate::upkeep::retention::size_limit::SizeUsage;
 /// What `status` shows of a running `zeolite-mirror`. Other releases read it, so all fields have defaults.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct MirrorProcess {
     pub version: String,
     pub process: u32,

@@ -137,7 +137,9 @@ pub(super) fn describe(
                 "The backup has changes that this store never had, so the members and bans of both \
                  apply."
             }
-            _ => "The backup is of another store, so the members and bans of both apply.",
+            Relation::Other => {
+                "The backup is of another store, so the members and bans of both apply."
+            }
         });
     } else if data_dir::sign_of_lost_events(&config.db).is_some() {
         notes.push("The store's data file was gone, so any events since the backup are lost.");

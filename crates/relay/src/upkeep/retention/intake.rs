@@ -12,7 +12,6 @@ use super::size_limit::SizeUsage;
 
 /// What retention needs to know about a set of incoming events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Intake {
     /// The size of the events that count toward the size limit.
     pub evictable_bytes: u64,

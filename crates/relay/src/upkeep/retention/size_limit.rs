@@ -25,7 +25,6 @@ const HEADROOM_DIVISOR: u64 = 4;
 /// How much of its size limit a store uses.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SizeUsage {
     /// The value of `store.events_bytes_max`.
     pub bytes_max: u64,
