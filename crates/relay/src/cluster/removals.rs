@@ -10,13 +10,12 @@ use std::sync::atomic::Ordering;
 
 use anyhow::ensure;
 use zeolite_proto::{EventId, Filter, PubKey, Timestamp};
-use zeolite_store::{ArchivePart, Scan, ScanState, SliceBudget};
+use zeolite_store::ArchivePart;
 
 use super::Node;
 use super::requests::NodeRequest;
 use crate::data_dir::line_log::LogPosition;
 use crate::data_dir::removals::Entry;
-use crate::limits::PURGE_BATCH_EVENTS;
 use crate::system::clock;
 
 impl Node {
@@ -79,7 +78,10 @@ impl Node {
             match entry {
                 Entry::Removed { ids, .. } => self.apply_to_events(ids)?,
                 Entry::RemovedAuthor { at_ms, key } => {
-                    self.apply_to_author(*key, Timestamp(at_ms / 1000))?;
+                    let filter = Filter::new().authors([*key]).until(Timestamp(at_ms / 1000));
+                    self.remover
+                        .removal
+                        .remove_matching(filter, |it| self.removals.is_removed(it))?;
                 }
                 Entry::Republished { .. } => {}
             }
@@ -100,23 +102,5 @@ impl Node {
         }
         drop(snapshot);
         self.remover.remove_now(seqs, archived)
-    }
-
-    fn apply_to_author(&self, author: PubKey, until: Timestamp) -> anyhow::Result<()> {
-        let filter = Filter::new().authors([author]).until(until);
-        let mut scan = Scan::of_everything(&self.store, &[filter]);
-        let budget = SliceBudget { events_max: PURGE_BATCH_EVENTS, ..SliceBudget::UNLIMITED };
-        loop {
-            let mut seqs = Vec::new();
-            // Pass 0 as the current time to include expired events.
-            let state = scan.slice(Timestamp(0), budget, &mut |seq, event| {
-                seqs.extend(self.removals.is_removed(event).then_some(seq));
-                true
-            })?;
-            self.remover.remove_now(seqs, Vec::new())?;
-            if matches!(state, ScanState::Done { .. }) {
-                return Ok(());
-            }
-        }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use tokio_util::sync::CancellationToken;
-use zeolite_proto::{EventId, Filter, PubKey, Seq, Timestamp};
+use zeolite_proto::{EventId, EventRef, Filter, Seq, Timestamp};
 use zeolite_store::{ArchivePart, Removal, Scan, ScanState, SliceBudget, Store};
 
 use self::reposts::RepostSweep;
@@ -20,7 +20,7 @@ use crate::limits::PURGE_BATCH_EVENTS;
 #[derive(Clone)]
 pub(crate) struct Remover {
     bans: Sender<ArchivePart>,
-    removal: Arc<RemovalThread>,
+    pub(crate) removal: Arc<RemovalThread>,
 }
 
 impl Remover {
@@ -114,7 +114,9 @@ impl RemovalThread {
         for ban in &bans {
             match ban {
                 ArchivePart::Event(id) => events.extend(self.find(id)?),
-                ArchivePart::Author(author) => self.remove_author(*author)?,
+                ArchivePart::Author(author) => {
+                    self.remove_matching(Filter::new().authors([*author]), |_| true)?
+                }
             }
         }
         self.remove_events(events)?;
@@ -126,15 +128,19 @@ impl RemovalThread {
         Ok(self.store.snapshot()?.by_id(id)?.map(|(seq, _)| seq))
     }
 
-    fn remove_author(&self, author: PubKey) -> anyhow::Result<()> {
-        let filter = Filter { authors: Some([author].into()), ..Filter::default() };
+    /// Removes, in batches, the stored matches of `filter` for which `is_wanted` is true.
+    pub(crate) fn remove_matching(
+        &self,
+        filter: Filter,
+        is_wanted: impl Fn(EventRef<'_>) -> bool,
+    ) -> anyhow::Result<()> {
         let mut scan = Scan::of_everything(&self.store, &[filter]);
         let budget = SliceBudget { events_max: PURGE_BATCH_EVENTS, ..SliceBudget::UNLIMITED };
         loop {
             let mut found = Vec::new();
             // Pass 0 as the current time to include expired events.
-            let state = scan.slice(Timestamp(0), budget, &mut |seq, _| {
-                found.push(seq);
+            let state = scan.slice(Timestamp(0), budget, &mut |seq, event| {
+                found.extend(is_wanted(event).then_some(seq));
                 true
             })?;
             self.remove_events(found)?;
@@ -168,6 +174,7 @@ impl RemovalThread {
 #[cfg(test)]
 mod tests {
     use zeolite_policy::Rules;
+    use zeolite_proto::PubKey;
     use zeolite_store::Options;
     use zeolite_testkit::eventually;
 
