@@ -212,13 +212,11 @@ impl Admin {
     /// Removes stored and archived events for the `delete` command. Blocks until that is committed.
     pub(crate) fn delete(
         &self,
-        seqs: Vec<u64>,
-        archived: &[String],
+        seqs: Vec<Seq>,
+        archived: &[EventId],
         filters: Option<&str>,
     ) -> anyhow::Result<()> {
-        let seqs: Vec<_> = seqs.into_iter().map(Seq).collect();
-        let archived = archived.iter().map(|id| id.parse().map(ArchivePart::Event));
-        let archived: Vec<_> = archived.collect::<Result<_, _>>()?;
+        let archived: Vec<_> = archived.iter().copied().map(ArchivePart::Event).collect();
         if !seqs.is_empty()
             && let Some(node) = &self.node
         {

@@ -33,6 +33,7 @@ use serde_json::json;
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{self, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
+use zeolite_proto::Seq;
 
 use self::commands::{ControlClient, ControlServer};
 use self::config_file::{ActiveConfigFile, unused_file_warning};
@@ -369,6 +370,7 @@ impl<'a> Service<'a> {
                 json!(control::import(&relay.core, &events, is_trusted)?)
             }
             Request::Delete { seqs, archived, filters } => {
+                let seqs = seqs.into_iter().map(Seq).collect();
                 json!(relay.http.admin.delete(seqs, &archived, filters.as_deref())?)
             }
             Request::Mirror(_) => bail!("a mirror job has no single response"),

@@ -61,8 +61,7 @@ impl Admin {
         let selection = self.select_events_from(params)?;
         let events = &selection.events;
         for slice in events.chunks(PURGE_BATCH_EVENTS) {
-            let (seqs, times): (Vec<_>, Vec<_>) =
-                slice.iter().map(|(seq, at)| (seq.0, *at)).unzip();
+            let (seqs, times): (Vec<_>, Vec<_>) = slice.iter().copied().unzip();
             let notify_mirrors = || {
                 note_removal(&self.dir, &times).context("cannot record the removal for the mirrors")
             };

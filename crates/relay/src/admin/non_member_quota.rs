@@ -24,7 +24,7 @@ impl Admin {
         let metrics = &self.app.metrics;
         let removed = metrics.counter(&metrics.retention_removed, &[("rule", "strangers")]);
         for batch in events.chunks(PURGE_BATCH_EVENTS) {
-            self.delete(batch.iter().map(|event| event.seq.0).collect(), &[], None)?;
+            self.delete(batch.iter().map(|event| event.seq).collect(), &[], None)?;
             for event in batch {
                 quota.release(&event.charge.entry.id);
             }

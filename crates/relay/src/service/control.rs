@@ -53,7 +53,7 @@ pub(super) enum Request {
     },
     Delete {
         seqs: Vec<u64>,
-        archived: Vec<String>,
+        archived: Vec<EventId>,
         /// The filters that selected the events, for the log.
         filters: Option<String>,
     },
@@ -129,7 +129,7 @@ impl RunningRelay {
         let seqs = seqs.iter().map(|seq| seq.0).collect();
         self.send_request(&Request::Delete {
             seqs,
-            archived: archived.iter().map(EventId::to_string).collect(),
+            archived: archived.to_vec(),
             filters: (!filters.is_empty()).then(|| summarize_filters(filters)),
         })
     }
