@@ -270,8 +270,8 @@ pub(crate) const CHECK_SUSPECT_ENTRIES: usize = 1 << 18;
 /// Pages checked between progress reports: 1 MB.
 pub(crate) const CHECK_PROGRESS_PAGES: u64 = 256;
 
-/// The page check may lead the entry check by this many times [`CHECK_PROGRESS_PAGES`]: 8 MB.
-pub(crate) const PAGE_CHECK_LEAD_MAX: usize = 8;
+/// The page check may lead the entry check by this many times [`CHECK_PROGRESS_PAGES`]: 2 MB.
+pub(crate) const PAGE_CHECK_LEAD_MAX: usize = 2;
 
 /// Record bytes per verifier thread in `check`: about 10 ms, or 200 times the cost of spawning it.
 pub(crate) const CHECK_BATCH_BYTES: usize = 2 << 20;

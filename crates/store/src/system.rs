@@ -153,16 +153,32 @@ pub(crate) fn read_at(mut file: &File, bytes: &mut [u8], offset: u64) -> io::Res
 /// Asks the kernel to read these parts of the memory map in the background. A writable store
 /// disables kernel read-ahead, and would otherwise fault in one page at a time.
 pub(crate) fn prefetch<'a>(parts: impl IntoIterator<Item = &'a [u8]>) {
+    join_neighbours(parts).for_each(will_need);
+}
+
+/// Asks the kernel to evict these parts of the memory map first, unless another process maps them.
+/// Pages that were used would otherwise outlive those that were read ahead and are still needed.
+pub(crate) fn will_not_need(mut parts: Vec<&[u8]>) {
+    parts.sort_unstable_by_key(|part| part.as_ptr());
+    #[cfg(target_os = "linux")]
+    join_neighbours(parts).for_each(|addresses| advise_map(addresses, libc::MADV_COLD));
+}
+
+/// The address ranges of the parts. A part that begins within a page of the previous one joins it.
+fn join_neighbours<'a>(
+    parts: impl IntoIterator<Item = &'a [u8]>,
+) -> impl Iterator<Item = Range<usize>> {
     let mut parts = parts.into_iter().map(<[u8]>::as_ptr_range).peekable();
-    while let Some(first) = parts.next() {
+    std::iter::from_fn(move || {
+        let first = parts.next()?;
         let mut end = first.end.addr();
         while let Some(next) =
             parts.next_if(|it| (first.start.addr()..end + PAGE_BYTES).contains(&it.start.addr()))
         {
             end = end.max(next.end.addr());
         }
-        will_need(first.start.addr()..end);
-    }
+        Some(first.start.addr()..end)
+    })
 }
 
 /// Prefetches the first cache line of `bytes`. Unlike a load, this never stalls or page-faults.
@@ -204,14 +220,20 @@ fn requests(bytes: Range<usize>) -> impl Iterator<Item = (usize, usize)> {
 
 /// Asks the system to read these addresses of the mapped file in the background.
 #[cfg(unix)]
-#[allow(unsafe_code, reason = "the standard library cannot advise on mapped memory")]
 pub(crate) fn will_need(addresses: Range<usize>) {
+    advise_map(addresses, libc::MADV_WILLNEED);
+}
+
+/// `advice` must only concern caching.
+#[cfg(unix)]
+#[allow(unsafe_code, reason = "the standard library cannot advise on mapped memory")]
+fn advise_map(addresses: Range<usize>, advice: libc::c_int) {
     // SAFETY: `sysconf` has no preconditions.
     let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as usize;
     for (start, length) in requests(addresses.start - addresses.start % page..addresses.end) {
         let pointer = std::ptr::without_provenance_mut(start);
-        // SAFETY: this advice changes no memory, whatever the range.
-        unsafe { libc::madvise(pointer, length, libc::MADV_WILLNEED) };
+        // SAFETY: both callers' advice changes no memory, whatever the range.
+        unsafe { libc::madvise(pointer, length, advice) };
     }
 }
 

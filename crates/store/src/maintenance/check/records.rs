@@ -10,6 +10,7 @@ use super::page_barrier::PageBarrier;
 use crate::error::{Damage, ReadError};
 use crate::limits::{CHECK_BATCH_BYTES, CHECK_BATCHES_AHEAD};
 use crate::snapshot::Snapshot;
+use crate::system::will_not_need;
 use crate::tables::Tables;
 use crate::tables::tree::Row;
 
@@ -29,7 +30,7 @@ pub(super) fn for_each_record<'t>(
     let (tables, txn) = (&snapshot.inner.tables, &snapshot.txn);
     let Some(mut barrier) = barrier else {
         let rows = txn.with_read_ahead(tables.log, tables.log.iter(txn)?);
-        return verify_rows(tables, rows.map(|row| Ok(row?)), visit);
+        return verify_rows(tables, rows.map(|row| Ok(row?)), visit, drop);
     };
     const END: Seq = Seq(u64::MAX);
     barrier.wait_past(Seq::ZERO)?;
@@ -38,14 +39,18 @@ pub(super) fn for_each_record<'t>(
         barrier.wait_past(tables.log.seq_of(key).unwrap_or(END))?;
         Ok((key, value))
     });
-    verify_rows(tables, rows, visit)?;
+    // This process has the store open only for the check, so no query needs these pages.
+    let release = |batch: Vec<Row<'t>>| will_not_need(batch.iter().map(|row| row.1).collect());
+    verify_rows(tables, rows, visit, release)?;
     barrier.wait_past(END)
 }
 
+/// Calls `release` with each batch of rows once they have been visited.
 fn verify_rows<'t>(
     tables: &Tables,
     rows: impl Iterator<Item = Result<Row<'t>, ReadError>>,
     mut visit: impl FnMut(Record<'t>) -> Result<(), ReadError>,
+    release: impl Fn(Vec<Row<'t>>),
 ) -> Result<(), ReadError> {
     let mut rows = rows.fuse();
     thread::scope(|scope| {
@@ -55,12 +60,14 @@ fn verify_rows<'t>(
                 && let Some(batch) = next_batch(&mut rows)?
             {
                 let verifier = thread::Builder::new().name("check-records".into());
-                let verifier = verifier.spawn_scoped(scope, move || verify(tables, &batch));
+                let verifier =
+                    verifier.spawn_scoped(scope, move || (verify(tables, &batch), batch));
                 verifying.push_back(verifier.map_err(heed::Error::Io)?);
             }
             let Some(oldest) = verifying.pop_front() else { return Ok(()) };
-            let records = oldest.join().unwrap_or_else(|panic| resume_unwind(panic));
+            let (records, batch) = oldest.join().unwrap_or_else(|panic| resume_unwind(panic));
             records.into_iter().try_for_each(&mut visit)?;
+            release(batch);
         }
     })
 }
