@@ -46,7 +46,7 @@ impl RelayProfile {
         let mut owner_name = None;
         if let Some(owner) = self.owner {
             scan(store, &[filter(owner, &[Kind::METADATA])], |profile| {
-                owner_name = profile_name(&profile.content());
+                owner_name = profile_name(&profile.content()).filter(|_| !profile.is_restricted());
             })?;
         }
         let changed_name = policy.moderation.relay_name.as_deref().filter(|name| !name.is_empty());
@@ -74,5 +74,33 @@ impl RelayProfile {
             about += &format!(" The owner is nostr:{}", owner.to_npub());
         }
         json!({ "name": name, "about": about, "bot": true })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_proto::{EventParser, Verified};
+    use zeolite_store::{Options, Writer};
+    use zeolite_testkit::{Factory, temp_dir};
+
+    use super::*;
+
+    #[test]
+    fn name_in_an_unpublished_profile_is_not_republished() {
+        for is_unpublished in [false, true] {
+            let dir = temp_dir();
+            let (store, admitter, committer) =
+                zeolite_store::open(dir.path(), Options::default()).unwrap();
+            let json = Factory::new(1).draft(0).kind(0).content(r#"{"name":"Alice"}"#).json();
+            let event = EventParser::new().parse(&json).unwrap();
+            let profile = RelayProfile { relay_name: None, owner: Some(event.pubkey()) };
+            let event = if is_unpublished { event.unpublished() } else { event };
+            let mut writer = Writer::new(admitter, committer);
+            writer.insert(vec![Verified::trusted(event)], Timestamp(0)).unwrap();
+
+            let draft =
+                profile.draft_updates(&store, PubKey([1; 32]), &Policy::default(), Timestamp(1));
+            assert_eq!(draft.unwrap().unwrap().content.contains("Alice"), !is_unpublished);
+        }
     }
 }
