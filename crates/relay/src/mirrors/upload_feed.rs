@@ -34,6 +34,10 @@ pub(super) async fn forward_stored(
             // A join error means that the relay is shutting down.
             let Ok(slice) = slice.await else { return Ok(()) };
             let (reached, found) = slice?;
+            // A failed commit leaves the log shorter than was announced.
+            if reached == sent {
+                break;
+            }
             sent = reached;
             if !found.is_empty() && events.send(found).await.is_err() {
                 return Ok(());
@@ -104,5 +108,24 @@ pub(super) async fn forward_ephemeral(
         if !found.is_empty() && events.send(found).await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use zeolite_store::Options;
+    use zeolite_testkit::{PATIENCE, temp_dir};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn feed_waits_if_the_log_ends_before_the_announced_seq() {
+        let dir = temp_dir();
+        let (store, ..) = zeolite_store::open(dir.path(), Options::default()).unwrap();
+        let (_announcer, newest) = watch::channel(Seq(5));
+        // The receiver is dropped at once, which the feed notices only while it waits.
+        let (events, _) = mpsc::channel(1);
+        let feed = forward_stored(store, newest, UploadView::unrestricted(), Filter::new(), events);
+        tokio::time::timeout(PATIENCE, feed).await.expect("the feed ends").unwrap();
     }
 }
