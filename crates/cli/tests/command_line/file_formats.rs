@@ -1,6 +1,8 @@
 //! The file formats that `import` reads and `export` writes.
 
+use std::fs::{self, File, Permissions};
 use std::io::{Cursor, Write};
+use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value, json};
 use zeolite_testkit::{CommandOutput, Factory, RelayProcess, TestDir, id_of};
@@ -293,6 +295,23 @@ fn export_format_matches_file_extension() {
         &dir.run("export --db store --gzip --out a.xz"),
         "conflicts with the compression flag",
     );
+}
+
+#[test]
+fn export_replaces_a_leftover_part_file_unless_it_is_being_written() {
+    let dir = test_dir();
+    import(&dir, &ndjson(&notes()));
+    dir.write("out.part", "another export");
+    let part = File::open(dir.path("out.part")).unwrap();
+    part.set_permissions(Permissions::from_mode(0o644)).unwrap();
+    part.lock().unwrap();
+    assert_fails(&dir.run("export --db store --out out"), "another export is writing it");
+    assert_eq!(fs::read_to_string(dir.path("out.part")).unwrap(), "another export");
+
+    part.unlock().unwrap();
+    dir.ok("export --db store --out out");
+    assert_eq!(dir.path("out").metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(fs::read_to_string(dir.path("out")).unwrap().lines().count(), notes().len());
 }
 
 #[cfg(target_os = "linux")]

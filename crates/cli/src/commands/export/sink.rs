@@ -1,7 +1,7 @@
 //! The output of an export: standard output or a new file, plain or compressed.
 
 use std::borrow::Cow;
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, BufWriter, ErrorKind, IsTerminal, Write};
 use std::mem::ManuallyDrop;
 use std::os::unix::fs::OpenOptionsExt;
@@ -132,10 +132,7 @@ impl Sink {
         part.push(".part");
         let part = PathBuf::from(part);
         let named = || format!("cannot write {}", part.display());
-        // Use mode 0600, because the export may contain private events.
-        let mut options = File::options();
-        let options = options.write(true).create(true).truncate(true).mode(0o600);
-        let file = at_named_path(&part, || options.open(&part));
+        let file = at_named_path(&part, || create_part_file(&part));
         let file = file.map_err(explain_full).with_context(named)?;
         let file = PartFile { file, part, path: path.to_owned() };
         let encoder = Encoder::new(Box::new(file.file.try_clone()?), compression)?;
@@ -166,6 +163,20 @@ impl Sink {
         let rename = || at_named_path(part, || std::fs::rename(part, path));
         file.sync_all().and_then(|()| rename()).map_err(explain_full)
     }
+}
+
+/// Creates and locks the file with mode 0600, because the export may contain private events.
+fn create_part_file(part: &Path) -> io::Result<File> {
+    // The leftover of a killed export is replaced, since it would keep its mode.
+    if part.symlink_metadata().is_ok_and(|found| found.is_file()) {
+        if let Err(TryLockError::WouldBlock) = File::open(part)?.try_lock() {
+            return Err(io::Error::other("another export is writing it; choose another name"));
+        }
+        std::fs::remove_file(part)?;
+    }
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(part)?;
+    let _some_file_systems_have_no_locks = file.try_lock();
+    Ok(file)
 }
 
 fn explain_full(error: io::Error) -> io::Error {
