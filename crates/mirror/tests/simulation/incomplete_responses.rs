@@ -39,6 +39,27 @@ fn truncated_set_is_detected_regardless_of_local_events() {
     }
 }
 
+/// A repeat requests the oldest events in advance, at the timestamp that the previous run found.
+#[test]
+fn repeat_detects_unlisted_events_at_either_end_of_the_set() {
+    let events = history(1_200, 10, &[1]);
+    for unlisted in [&events[..100], &events[1_100..]] {
+        for has_listed_news in [false, true] {
+            let mut rng = rng();
+            let mut simulator = mirror(once(), Behaviour::default(), &events[100..1_100], &mut rng);
+            assert_eq!((simulator.end(), simulator.stored()), (End::Converged, 1_000));
+            simulator.restart(once(), HOUR);
+            simulator.upstream.behaviour.unlisted = ids(unlisted);
+            let news = has_listed_news.then(|| note(events[500].created_at().0, 0));
+            for event in unlisted.iter().chain(&news) {
+                simulator.upstream.store.publish(event);
+            }
+            let expected = 1_100 + usize::from(has_listed_news);
+            assert_eq!((simulator.end(), simulator.stored()), (End::Converged, expected));
+        }
+    }
+}
+
 #[test]
 fn set_truncated_within_one_timestamp_is_detected() {
     let older = (0..30).map(|at| note(START_TIME - 9_000 - at, 0));
