@@ -308,6 +308,8 @@ mod tests {
         upstreams.push(json!({"url": "wss://bad.example", "state": "dead", "reason": "a\nhealth"}));
         let mirror = json!({
             "name": "people", "state": "", "stored": 0, "sent": 0, "missing": [],
+            "refused_down": 0, "refused_up": 0, "held_back": [], "notes": [],
+            "uploads_live_only": false,
             "collector": {"people": 2}, "upstreams": upstreams,
         });
         let lines = mirror_lines(&serde_json::from_value(mirror).expect("a summary"));

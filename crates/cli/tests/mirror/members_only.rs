@@ -238,7 +238,7 @@ fn backup_of_members_only_posts_is_neither_served_publicly_nor_uploaded() {
 #[test]
 fn backup_made_with_a_key_from_a_public_relay_can_be_served_publicly() {
     let mut fixture = Fixture::new();
-    let upstream = Relay::start("auth.prompted = true");
+    let upstream = Relay::start("[auth]\nprompted = true");
     let to_alice = json!([["p", fixture.people.key(ALICE)]]);
     let events = [fixture.people.note(ALICE), fixture.people.event(BOB, 4, to_alice)];
     fixture.people.log_in(ALICE, &upstream.url).publish_all(&events);
