@@ -33,7 +33,7 @@ pub use oracle::{
 };
 pub use process::{CommandOutput, RelayProcess, TestDir, free_port, peak_memory_bytes, signal};
 pub use reference::check_tables;
-pub use seeds::{Scheduler, for_seeds, for_seeds_including, new_seed, run_seeds, scaled};
+pub use seeds::{Scheduler, for_seeds, for_seeds_including, new_seed, scaled};
 pub use skip::{is_on_path, skip, skip_for_processor, skips_without, skips_without_loopback_range};
 pub use temp::temp_dir;
 pub use universe::Universe;

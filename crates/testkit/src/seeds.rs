@@ -36,11 +36,6 @@ pub fn for_seeds_including(regressions: &[u64], runs: u64, mut check: impl FnMut
     }
 }
 
-/// An alias of [`for_seeds`] that ignores its first argument.
-pub fn run_seeds(_name: &str, runs: u64, check: impl FnMut(&mut TestRng)) {
-    for_seeds(runs, check);
-}
-
 /// A random 32-bit seed: large enough to make repeats unlikely, and short enough to type.
 pub fn new_seed(nth: u64) -> u64 {
     RandomState::new().hash_one(nth) >> 32
