@@ -164,6 +164,20 @@ pub(crate) fn will_not_need(mut parts: Vec<&[u8]>) {
     join_neighbours(parts).for_each(|addresses| advise_map(addresses, libc::MADV_COLD));
 }
 
+/// How many blocks this process has read from disk. Always 0 on systems other than Linux.
+pub(crate) fn blocks_read() -> i64 {
+    #[cfg(target_os = "linux")]
+    #[allow(unsafe_code, reason = "the standard library does not report resource usage")]
+    // SAFETY: `rusage` consists of integers, and the pointer is valid during the call.
+    unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_SELF, &raw mut usage);
+        usage.ru_inblock as _
+    }
+    #[cfg(not(target_os = "linux"))]
+    0
+}
+
 /// The address ranges of the parts. A part that begins within a page of the previous one joins it.
 fn join_neighbours<'a>(
     parts: impl IntoIterator<Item = &'a [u8]>,

@@ -10,7 +10,7 @@ use super::page_barrier::PageBarrier;
 use crate::error::{Damage, ReadError};
 use crate::limits::{CHECK_BATCH_BYTES, CHECK_BATCHES_AHEAD};
 use crate::snapshot::Snapshot;
-use crate::system::will_not_need;
+use crate::system::{blocks_read, will_not_need};
 use crate::tables::Tables;
 use crate::tables::tree::Row;
 
@@ -39,8 +39,14 @@ pub(super) fn for_each_record<'t>(
         barrier.wait_past(tables.log.seq_of(key).unwrap_or(END))?;
         Ok((key, value))
     });
-    // This process has the store open only for the check, so no query needs these pages.
-    let release = |batch: Vec<Row<'t>>| will_not_need(batch.iter().map(|row| row.1).collect());
+    // This process has the store open only for the check, so no query needs these pages. If the
+    // log is in memory, releasing them would only slow the check down.
+    let blocks_before = blocks_read();
+    let release = |batch: Vec<Row<'t>>| {
+        if blocks_read() > blocks_before {
+            will_not_need(batch.iter().map(|row| row.1).collect());
+        }
+    };
     verify_rows(tables, rows, visit, release)?;
     barrier.wait_past(END)
 }
