@@ -109,9 +109,8 @@ fn describe_limit(usage: Option<SizeUsage>) -> String {
 /// Queries the mirror's status. If it doesn't respond, returns a status with only `fault` set.
 fn query_mirror(config: &Config) -> MirrorProcess {
     MirrorProcess::ask(&config.db).unwrap_or_else(|error| {
-        let mut unknown = MirrorProcess::default();
-        unknown.fault = Some(format!("unknown; the mirror is busy or stopping: {error:#}"));
-        unknown
+        let fault = Some(format!("unknown; the mirror is busy or stopping: {error:#}"));
+        MirrorProcess { fault, ..MirrorProcess::default() }
     })
 }
 
