@@ -153,15 +153,26 @@ fn two_way_mirror_uploads_events_that_its_store_holds_but_would_not_accept() {
 fn relay_with_less_history_is_sent_little_until_its_limit_is_lifted() {
     let events = archive();
     let regressions = [
+        44_848_956,
         264_814_301,
+        465_234_143,
         799_016_856,
+        817_008_721,
+        918_818_409,
+        1_052_123_242,
         1_074_148_434,
+        1_627_302_298,
         1_786_900_584,
+        2_199_019_620,
         2_209_799_739,
         2_594_238_312,
         2_657_527_663,
+        2_909_392_684,
+        2_922_350_019,
         3_413_672_347,
         3_546_654_692,
+        3_640_350_426,
+        3_653_327_838,
         4_018_973_301,
     ];
     for_seeds_including(&regressions, 12, |rng| {

@@ -3,7 +3,7 @@
 //! sample gets through, that part of the sync state is discarded.
 
 use zeolite_client::PRIVATE_KINDS;
-use zeolite_proto::{EventId, Filter};
+use zeolite_proto::Filter;
 
 use super::context::Context;
 use crate::machine::peer::ProbeResult;
@@ -30,9 +30,8 @@ impl StateCheck {
     /// `retries` is true if rejected events are due for another try.
     pub(super) fn new(windows: &[Window], retries: bool, ctx: &mut Context<'_>) -> Self {
         let (ledger, wall) = (&ctx.transfers.ledger, ctx.peer.wall());
-        let rank = |id: &EventId| ledger.sampling_rank(id);
         if retries && ctx.transfers.direction.is_up() {
-            let drawn = ledger.refused_sample.draw(wall, rank);
+            let drawn = ledger.draw(&ledger.refused_sample, wall);
             drawn.into_iter().for_each(|id| _ = ctx.peer.upload.push(id));
         }
         if !ctx.transfers.direction.is_down() {
@@ -44,7 +43,7 @@ impl StateCheck {
         let first = ctx.peer.wall().0 as usize % unseen_kind_probes.len().max(1);
         unseen_kind_probes.rotate_left(first);
         unseen_kind_probes.truncate(if effort == CheckEffort::Full { CHUNKS_MAX } else { 1 });
-        let blocked = if retries { ledger.blocked_sample.draw(wall, rank) } else { Vec::new() };
+        let blocked = if retries { ledger.draw(&ledger.blocked_sample, wall) } else { Vec::new() };
         let by_id = [(&blocked, Mark::Blocked), (&ledger.withheld_sample, Mark::Withheld)]
             .into_iter()
             .filter(|(ids, _)| !ids.is_empty())

@@ -298,6 +298,17 @@ impl Ledger {
         id_prefix(id) ^ self.salt
     }
 
+    /// The events of `sample` to retry. Released age probes stand for all that were too old.
+    pub(in crate::machine) fn draw(
+        &self,
+        sample: &RejectionSample,
+        wall: Timestamp,
+    ) -> Vec<EventId> {
+        let mut drawn = sample.draw(wall, |id| self.sampling_rank(id));
+        drawn.retain(|id| !(self.age_probes.are_released && self.is_too_old(id)));
+        drawn
+    }
+
     pub(in crate::machine) fn sample_withheld(&mut self, id: &EventId) {
         let place = usize::from(id.0[31]) % WITHHELD_SAMPLE_MAX;
         if self.withheld_sample.len() < WITHHELD_SAMPLE_MAX {
@@ -393,8 +404,11 @@ impl Ledger {
     /// Returns true if a released probe was not rejected for its age again. Call it after the transfers.
     pub(in crate::machine) fn check_age_probes(&mut self) -> bool {
         let were_released = std::mem::take(&mut self.age_probes.are_released);
-        let is_too_old = |id| self.has(&id, Mark::TooOldHere) || self.has(&id, Mark::TooOldThere);
-        were_released && !self.age_probes.ids().all(is_too_old)
+        were_released && !self.age_probes.ids().all(|id| self.is_too_old(&id))
+    }
+
+    fn is_too_old(&self, id: &EventId) -> bool {
+        self.has(id, Mark::TooOldHere) || self.has(id, Mark::TooOldThere)
     }
 
     pub(in crate::machine) fn forget_age_probes(&mut self) {
