@@ -19,13 +19,13 @@ use crate::http::metrics_port::{self, MetricsPort};
 use crate::http::tls::{Certificate, TlsTasks};
 use crate::http::{self, HttpState, ListenAddrs};
 use crate::ingest::plugin::probe_plugin;
-use crate::limits::{TLS_DESCRIPTORS, UPSTREAM_SOCKETS_MIN};
+use crate::limits::UPSTREAM_SOCKETS_MIN;
 use crate::metrics::problems::Condition;
 use crate::mirrors::{self, MirrorStatus};
 use crate::server::suspend::SuspendedConn;
 use crate::server::timers::{watch_clients, watch_members};
 use crate::server::{Core, InheritedState, OpenStore, Role};
-use crate::system::descriptors::{SocketCounts, raise_descriptor_limit};
+use crate::system::descriptors::make_room_for_relay;
 
 /// A relay with one configuration. A reload replaces it.
 pub(crate) struct Relay {
@@ -184,13 +184,9 @@ fn save_and_report_access(core: &Core) {
 
 /// Raises the open file limit, caps the collectors' sockets to fit, and returns the client limit.
 fn reserve_descriptors(config: &mut Config) -> usize {
-    let files_each = if config.tls.key_file.is_some() { TLS_DESCRIPTORS } else { 1 };
     let has_collector = config.mirror.iter().any(Settings::is_collector);
-    let wanted = SocketCounts {
-        clients: config.server.connections_max,
-        upstreams: if has_collector { config.upstreams.sockets_max } else { 0 },
-    };
-    let available = raise_descriptor_limit(wanted, files_each);
+    let upstreams = if has_collector { config.upstreams.sockets_max } else { 0 };
+    let available = make_room_for_relay(config, upstreams);
     if has_collector {
         config.upstreams.sockets_max = available.upstreams.max(UPSTREAM_SOCKETS_MIN);
     }

@@ -29,7 +29,7 @@ use crate::data_dir::access;
 use crate::data_dir::secret_key::SecretKey;
 use crate::limits::UPSTREAM_SOCKETS_MIN;
 use crate::server::Core;
-use crate::system::descriptors::{SocketCounts, raise_descriptor_limit};
+use crate::system::descriptors::make_room_for_relay;
 
 /// Describes a job. It holds the caller's key and proxy credentials, so it must never be logged.
 #[derive(Clone, Serialize, Deserialize)]
@@ -195,8 +195,9 @@ impl Job {
 /// The `[upstreams]` limits, with no more sockets than fit next to the relay's clients.
 fn collector_budget(core: &Core) -> Budget {
     let config = core.config();
-    let clients = config.server.connections_max;
-    let wanted = SocketCounts { clients, upstreams: config.upstreams.sockets_max };
-    let sockets_max = raise_descriptor_limit(wanted, 1).upstreams.max(UPSTREAM_SOCKETS_MIN);
-    Budget { sockets_max, ..config.upstreams.clone() }
+    let available = make_room_for_relay(config, config.upstreams.sockets_max);
+    Budget {
+        sockets_max: available.upstreams.max(UPSTREAM_SOCKETS_MIN),
+        ..config.upstreams.clone()
+    }
 }

@@ -2,7 +2,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::limits::{DESCRIPTORS_RESERVED, UPSTREAM_DESCRIPTORS};
+use crate::config::Config;
+use crate::limits::{DESCRIPTORS_RESERVED, TLS_DESCRIPTORS, UPSTREAM_DESCRIPTORS};
 
 /// Numbers of concurrently open sockets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,9 +18,16 @@ pub fn make_room_for_upstreams(sockets: usize) -> usize {
     raise_descriptor_limit(SocketCounts { clients: 0, upstreams: sockets }, 1).upstreams
 }
 
+/// Raises the open file limit for a relay's clients and `upstreams`. Returns how many sockets fit.
+pub(crate) fn make_room_for_relay(config: &Config, upstreams: usize) -> SocketCounts {
+    let fds_per_client = if config.tls.key_file.is_some() { TLS_DESCRIPTORS } else { 1 };
+    let wanted = SocketCounts { clients: config.server.connections_max, upstreams };
+    raise_descriptor_limit(wanted, fds_per_client)
+}
+
 /// Raises the soft open file limit, up to the hard limit, counting `fds_per_client` descriptors per
 /// client. Returns how many sockets fit, since running with fewer is better than failing.
-pub(crate) fn raise_descriptor_limit(wanted: SocketCounts, fds_per_client: u64) -> SocketCounts {
+fn raise_descriptor_limit(wanted: SocketCounts, fds_per_client: u64) -> SocketCounts {
     let needed = wanted.clients as u64 * fds_per_client
         + wanted.upstreams as u64 * UPSTREAM_DESCRIPTORS
         + DESCRIPTORS_RESERVED;
