@@ -338,7 +338,8 @@ impl Drop for Core {
 async fn close_connections(app: &AppState) {
     app.registry.stop_reading();
     app.ingest.recall.begin(RecallCause::Stop);
-    if timeout(STOP_INGEST_TIMEOUT, app.ingest.idle()).await.is_err() {
+    let in_flight = async { tokio::join!(app.ingest.idle(), app.registry.upgrades.wait()) };
+    if timeout(STOP_INGEST_TIMEOUT, in_flight).await.is_err() {
         tracing::warn!("some in-flight events did not finish in time");
     }
     app.registry.close_all();

@@ -54,6 +54,26 @@ fn sigterm_under_load_loses_nothing_that_was_acknowledged() {
     }
 }
 
+/// A connection that opened now would be dropped without a close frame.
+#[test]
+fn handshake_that_completes_during_shutdown_is_not_accepted() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    let mut late = relay.raw();
+    late.write_all(b"GET / HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\n").unwrap();
+    // This client never answers the close frame, which keeps the relay running for a moment.
+    let mut early = relay.client();
+    relay.signal("TERM");
+    assert!(matches!(early.read(), Ok(Message::Close(_))));
+    let rest = "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+                Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
+    let mut response = Vec::new();
+    // On a busy machine, the relay may have closed the socket already.
+    _ = late.write_all(rest.as_bytes()).and_then(|()| late.read_to_end(&mut response));
+    let response = String::from_utf8_lossy(&response);
+    assert!(response.is_empty() || response.starts_with("HTTP/1.1 503"), "{response}");
+}
+
 /// If the relay waited for these clients, they would receive a timeout error instead of EOF.
 #[test]
 fn idle_control_socket_clients_block_neither_commands_nor_shutdown() {

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use crate::conn::auth::AuthService;
 use crate::conn::rate_limits::ClientInfo;
@@ -28,6 +29,8 @@ pub(crate) struct Registry {
     conns: Mutex<HashMap<ConnId, Arc<Conn>, FxBuildHasher>>,
     unregistered: Notify,
     is_stopping: AtomicBool,
+    /// Accepted handshakes whose connections are not registered yet. Closed at shutdown.
+    pub(crate) upgrades: TaskTracker,
     /// Cancelled to stop the writer tasks, as the last step of suspending connections.
     pub(crate) stop_writers: CancellationToken,
 }
@@ -47,6 +50,7 @@ impl Registry {
             conns: Mutex::default(),
             unregistered: Notify::new(),
             is_stopping: AtomicBool::new(false),
+            upgrades: TaskTracker::new(),
             stop_writers: CancellationToken::new(),
         }
     }
@@ -73,6 +77,7 @@ impl Registry {
 
     pub(crate) fn stop_reading(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
+        self.upgrades.close();
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

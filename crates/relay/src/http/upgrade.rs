@@ -12,6 +12,7 @@ use hyper::{Request, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use zeolite_websocket::{Compression, breaks_compression};
 
 use super::handshake::{Failure, Handshake};
@@ -33,6 +34,8 @@ pub(super) struct Upgrade {
     headers: AppHeaders,
     compression: Option<Compression>,
     claims_to_be_node: bool,
+    /// Makes a shutdown wait for this connection, so that it gets a close frame.
+    _pending: TaskTrackerToken,
 }
 
 impl Upgrade {
@@ -44,7 +47,8 @@ impl Upgrade {
         guard: ConnectionGuard,
         peer: ClientInfo,
     ) {
-        let Self { socket, handshake, client, headers, compression, claims_to_be_node } = self;
+        let Self { socket, handshake, client, headers, compression, claims_to_be_node, _pending } =
+            self;
         let Some((socket, early)) = into_raw_socket(socket).await else {
             return handshake.on_failure(&app.lockouts, Failure::Interrupted);
         };
@@ -96,6 +100,11 @@ pub(super) fn start_upgrade(
         response.headers_mut().insert(header::SEC_WEBSOCKET_VERSION, VERSION);
         return response;
     }
+    let pending = app.registry.upgrades.token();
+    if app.registry.upgrades.is_closed() {
+        let refusal = text(StatusCode::SERVICE_UNAVAILABLE, "the relay is stopping\n");
+        return with_connection_close(refusal);
+    }
     let client =
         match register_proxied_client(app, http, peer, request.headers(), &mut guard.lock()) {
             Ok(client) => client,
@@ -120,6 +129,7 @@ pub(super) fn start_upgrade(
                 headers,
                 compression,
                 claims_to_be_node,
+                _pending: pending,
             });
             response.map(|_| Full::default())
         }
