@@ -1,6 +1,6 @@
 //! Running commands when the relay's configuration file is invalid.
 
-use zeolite_testkit::Factory;
+use zeolite_testkit::{CommandOutput, Factory};
 
 use crate::support::{TIME, test_dir};
 
@@ -41,6 +41,17 @@ fn ambiguous_db_setting_requires_db_flag() {
     dir.write("a.toml", "lisen = 1");
     let ran = dir.ok("admin listbannedpubkeys --config a.toml");
     assert!(ran.stderr.contains("using the store ./zeolite-data"), "{ran:?}");
+}
+
+#[test]
+fn only_the_upper_case_variable_overrides_the_invalid_files_store() {
+    let dir = test_dir();
+    let _relays = [dir.serve("meant"), dir.serve("other"), dir.serve("zeolite-data")];
+    dir.write("a.toml", "db = 'meant'\nlisen = 1");
+    for (variable, store) in [("ZEOLITE_DB", "other"), ("zeolite_db", "meant")] {
+        let ran = CommandOutput::of(dir.command("stats --config a.toml").env(variable, "other"));
+        assert!(ran.stderr.contains(&format!("using the store {store} ")), "{variable}: {ran:?}");
+    }
 }
 
 #[test]
