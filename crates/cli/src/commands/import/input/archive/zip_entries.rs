@@ -72,7 +72,7 @@ fn visit_entry(
     let view = SingleEntryView { directory: Cursor::new(record), file, start, is_open: &is_open };
     let mut archive = ZipArchive::new(view).map_err(|error| corrupt_zip(error.into()))?;
     is_open.set(true);
-    let name = archive.name_for_index(0).unwrap_or_default().to_owned();
+    let name = archive.name_for_index(0).and_then(Result::ok).unwrap_or_default().into_owned();
     let part = match archive.by_index_raw(0) {
         Ok(entry) => {
             let data_start = start + entry.data_start().unwrap_or_default();
