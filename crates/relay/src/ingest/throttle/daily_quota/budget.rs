@@ -24,8 +24,11 @@ use super::kept_out::{KeptOut, Period};
 
 pub(super) const DAY_S: u64 = 86_400;
 
-/// The usual traffic is the median of this many days, so a flood must last four to become usual.
-const MEDIAN_DAYS: usize = 7;
+const WEEK_DAYS: usize = 7;
+
+/// Traffic becomes usual once it has lasted this many days in a row. A median would not do: two
+/// short floods that each cross midnight also touch four days.
+const USUAL_AFTER_DAYS: usize = 4;
 
 /// An idle relay's bucket refills as if its traffic filled the store in this many days.
 const IDLE_FILL_DAYS: u64 = 365;
@@ -157,12 +160,14 @@ impl Budget {
     }
 
     pub(super) fn usual_bytes_per_day(&self) -> u64 {
-        let mut week = [self.history_bytes_per_day; MEDIAN_DAYS];
+        let mut week = [self.history_bytes_per_day; WEEK_DAYS];
         for (day, bytes) in week.iter_mut().zip(&self.days) {
             *day = *bytes;
         }
-        week.sort_unstable();
-        week[MEDIAN_DAYS / 2].max(self.history_bytes_per_day)
+        // The week wraps around, so that a quiet weekend does not split the working days.
+        let sustained = (0..WEEK_DAYS)
+            .filter_map(|first| week.iter().cycle().skip(first).take(USUAL_AFTER_DAYS).min());
+        sustained.copied().fold(self.history_bytes_per_day, u64::max)
     }
 
     /// Refills the bucket, and returns whether a new day has begun. Follows the clock backwards.
@@ -175,7 +180,7 @@ impl Budget {
         let refill = usual.max(self.bytes_max / IDLE_FILL_DAYS).saturating_mul(2);
         self.spent = self.spent.saturating_sub(accrued(refill, since, now));
 
-        let new_days = (now / DAY_S - since / DAY_S).min(MEDIAN_DAYS as u64);
+        let new_days = (now / DAY_S - since / DAY_S).min(WEEK_DAYS as u64);
         // A day that is short by less than a quarter was no outage: the bucket covers that much.
         if new_days > 0 && self.today >= usual - usual / 4 {
             self.arrears = 0;
@@ -188,7 +193,7 @@ impl Budget {
             self.days.push(std::mem::take(&mut self.today));
             self.recent.halve();
         }
-        self.days.drain(..self.days.len().saturating_sub(MEDIAN_DAYS));
+        self.days.drain(..self.days.len().saturating_sub(WEEK_DAYS));
         if now.saturating_sub(self.rejected.last_at) > DAY_S {
             self.rejected = Rejected::default();
         }

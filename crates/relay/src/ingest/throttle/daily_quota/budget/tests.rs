@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 
 use rand::RngExt;
-use zeolite_testkit::{TestRng, for_seeds};
+use zeolite_testkit::{TestRng, for_seeds, for_seeds_including};
 
 use super::*;
 
@@ -182,7 +182,7 @@ fn flood_by_any_path_leaves_half_of_the_history_however_full_the_store() {
 
 #[test]
 fn three_floods_four_days_apart_leave_a_third_of_the_history() {
-    for_seeds(2, |rng| {
+    for_seeds_including(&[3_924_879_395], 2, |rng| {
         for flood in FLOODS {
             let mut relay = Relay::new(Path::Addresses, rng);
             for day in 0..9 {
@@ -192,6 +192,20 @@ fn three_floods_four_days_apart_leave_a_third_of_the_history() {
             assert_at_least(("three floods", flood), relay.history_left(100), 1.0 / 3.0);
         }
     });
+}
+
+#[test]
+fn only_traffic_that_lasts_four_days_becomes_usual() {
+    for (what, days, usual) in [
+        ("two floods across midnight", [9, 9, 2, 2, 9, 9, 2], 2),
+        ("a flood every other day", [9, 2, 9, 2, 9, 2, 9], 2),
+        ("growth for three days", [2, 2, 2, 2, 7, 8, 9], 2),
+        ("growth for four days", [2, 2, 2, 6, 7, 8, 9], 6),
+        ("a quiet weekend", [9, 9, 9, 2, 2, 9, 9], 9),
+    ] {
+        let budget = Budget { days: days.into(), ..Budget::default() };
+        assert_eq!(budget.usual_bytes_per_day(), usual, "{what}");
+    }
 }
 
 #[test]
