@@ -30,6 +30,10 @@ const WEEK_DAYS: usize = 7;
 /// short floods that each cross midnight also touch four days.
 const USUAL_AFTER_DAYS: usize = 4;
 
+/// A run of this many days may wrap around the week, so that a quiet weekend does not split it. A
+/// shorter one would join two floods at opposite ends of the week.
+const WORKING_DAYS: usize = 5;
+
 /// An idle relay's bucket refills as if its traffic filled the store in this many days.
 const IDLE_FILL_DAYS: u64 = 365;
 
@@ -164,10 +168,10 @@ impl Budget {
         for (day, bytes) in week.iter_mut().zip(&self.days) {
             *day = *bytes;
         }
-        // The week wraps around, so that a quiet weekend does not split the working days.
-        let sustained = (0..WEEK_DAYS)
-            .filter_map(|first| week.iter().cycle().skip(first).take(USUAL_AFTER_DAYS).min());
-        sustained.copied().fold(self.history_bytes_per_day, u64::max)
+        let sustained = week.windows(USUAL_AFTER_DAYS).filter_map(|run| run.iter().min());
+        let on_working_days = (0..WEEK_DAYS)
+            .filter_map(|first| week.iter().cycle().skip(first).take(WORKING_DAYS).min());
+        sustained.chain(on_working_days).copied().fold(self.history_bytes_per_day, u64::max)
     }
 
     /// Refills the bucket, and returns whether a new day has begun. Follows the clock backwards.

@@ -198,6 +198,8 @@ fn three_floods_four_days_apart_leave_a_third_of_the_history() {
 fn only_traffic_that_lasts_four_days_becomes_usual() {
     for (what, days, usual) in [
         ("two floods across midnight", [9, 9, 2, 2, 9, 9, 2], 2),
+        ("two such floods at both ends of the week", [9, 9, 2, 2, 2, 9, 9], 2),
+        ("three such floods", [9, 9, 2, 9, 9, 2, 9], 2),
         ("a flood every other day", [9, 2, 9, 2, 9, 2, 9], 2),
         ("growth for three days", [2, 2, 2, 2, 7, 8, 9], 2),
         ("growth for four days", [2, 2, 2, 6, 7, 8, 9], 6),
