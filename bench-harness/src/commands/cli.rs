@@ -51,6 +51,7 @@ The exit code is 1 if a row has an error.";
     version,
     about = "Compares Nostr relays on this machine: starts them, loads them, checks every answer",
     after_help = EXAMPLES,
+    term_width = 120,
     disable_help_subcommand = true
 )]
 pub struct Cli {
