@@ -79,7 +79,7 @@ fn gift_wraps(count: u64) -> Vec<Value> {
     (0..count).map(wrap).collect()
 }
 
-/// Releases up to 1.1.1 serve gift wraps to everyone.
+/// Releases up to 1.1.4 serve gift wraps to everyone.
 fn withholds_gift_wraps() -> bool {
     let strfry = Strfry::start(&gift_wraps(1), false);
     ids_at(&strfry.url).is_empty()
