@@ -51,7 +51,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     if !methods.is_empty() {
         config += &format!("admin.pubkeys = [\"{PUBLIC}\"]\n");
     }
-    if dir.ok("config").stdout.contains("\nevents_bytes_max") {
+    let settings = dir.ok("config").stdout;
+    if settings.contains("\nevents_bytes_max") {
         // With a size limit, the relay writes `eviction.json`.
         config += "store.events_bytes_max = 1073741824\n";
     }
@@ -78,7 +79,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         save_sync_state(&dir, &mirror.display().to_string());
     }
 
-    let relay = dir.serve("store --config relay.toml");
+    // The invitations have restricted the store to members, but the other authors still write.
+    let reopen =
+        if settings.contains("\nmake_public") { "--set auth.make_public=true" } else { "" };
+    let relay = dir.serve(format!("store --config relay.toml {reopen}").trim_end());
     let admin = |order: &str| dir.ok(&format!("admin --url {} --key admin.key {order}", relay.url));
     relay.client().publish_all(&last);
     if !methods.is_empty() {
