@@ -278,7 +278,7 @@ bench-generator: build-programs
 
 # Compile a release's examples and doc tests against the current crates
 [private]
-check-api RELEASE="f8a6686e":
+check-api RELEASE="9e10c1dd":
     scripts/check-api.sh {{RELEASE}}
 
 # Record a release's interface for the compatibility tests: `just freeze-release 22e9b1c target/release`

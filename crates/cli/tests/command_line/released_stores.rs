@@ -216,6 +216,7 @@ fn members_codes_roles_and_bans_from_older_releases_still_apply() {
         "9-5d51d877",
         "9-d2092d29",
         "9-5f42e312",
+        "9-9e10c1dd",
     ]
     .into_iter()
     .for_each(check_private_relay);
@@ -245,7 +246,7 @@ fn check_private_relay(name: &str) {
 
 #[test]
 fn eviction_state_from_older_releases_is_preserved() {
-    ["9-14d4c5a", "9-6a75f288", "9-5d51d877", "9-d2092d29", "9-5f42e312"]
+    ["9-14d4c5a", "9-6a75f288", "9-5d51d877", "9-d2092d29", "9-5f42e312", "9-9e10c1dd"]
         .into_iter()
         .for_each(check_eviction_file);
 }
@@ -263,7 +264,7 @@ fn check_eviction_file(name: &str) {
 
 #[test]
 fn mirror_resumes_from_sync_state_of_older_releases() {
-    ["9-14d4c5a", "9-6a75f288", "9-5d51d877", "9-d2092d29", "9-5f42e312"]
+    ["9-14d4c5a", "9-6a75f288", "9-5d51d877", "9-d2092d29", "9-5f42e312", "9-9e10c1dd"]
         .into_iter()
         .for_each(check_sync_state);
 }
@@ -365,7 +366,7 @@ fn mirror_dry_run_creates_no_store_and_works_while_relay_runs() {
 
 #[test]
 fn scheduled_backup_and_restored_store_of_a_release_are_recognised() {
-    ["9-d2092d29", "9-5f42e312"].into_iter().for_each(check_scheduled_backup);
+    ["9-d2092d29", "9-5f42e312", "9-9e10c1dd"].into_iter().for_each(check_scheduled_backup);
 }
 
 fn check_scheduled_backup(name: &str) {

@@ -81,6 +81,11 @@ fn observe_mirror(
         interface.add(format!("exit zeolite-mirror {flags}: {}", output.code));
     }
 
+    let _sink = dir.serve("running");
+    let line = format!("--from {} --db running --once", relay.url);
+    let output = CommandOutput::of(&mut dir.command_of(binaries.mirror, &line));
+    interface.add(format!("exit zeolite-mirror into a running relay: {}", output.code));
+
     let mut command = dir.command_of("sh", "-c");
     command.args(["exec \"$0\" \"$@\" > reports.ndjson", binaries.mirror, "--from", &relay.url]);
     command.args("--db live --json --listen 127.0.0.1:0 --set log=debug".split(' '));
