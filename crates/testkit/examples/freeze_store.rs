@@ -122,9 +122,10 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn invite(dir: &TestDir, factory: &mut Factory) {
     let settings = "--set policy.authors_only=true --set invites.enabled=true";
     let relay = dir.serve(&format!("store --config relay.toml {settings}"));
-    dir.ok(&format!("admin --db store createclaim {CODE} any"));
-    for guest in [GUEST, FORMER_GUEST] {
-        let request = factory.draft(guest).kind(28_934).at(now()).tag(&["claim", CODE]).build();
+    // Removing a member closes the code that they joined with, so each guest has their own.
+    for (guest, code) in [(GUEST, CODE), (FORMER_GUEST, "a-former-invitation")] {
+        dir.ok(&format!("admin --db store createclaim {code} any"));
+        let request = factory.draft(guest).kind(28_934).at(now()).tag(&["claim", code]).build();
         let (is_member, text) = relay.client().try_publish(&request).expect("an answer");
         assert!(is_member, "{text}");
     }
