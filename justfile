@@ -29,7 +29,7 @@ bench *ARGS: find-strfry build-programs
 bench-cmp OLD NEW: build-programs
     target/release/zeolite-bench cmp {{OLD}} {{NEW}}
 
-# Remeasure the published results (about 90 minutes)
+# Remeasure the published results (up to two hours)
 figures *ARGS: find-strfry build-programs
     target/release/zeolite-bench figures {{ARGS}}
 

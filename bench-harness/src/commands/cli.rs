@@ -21,7 +21,7 @@ Examples:
   zeolite-bench run                                everything small, under 10 minutes
   zeolite-bench run fanout ingest --rounds 5       two sets of scenarios, five rounds
   zeolite-bench run query --engine-file mine.toml --engine mine,zeolite
-  zeolite-bench figures                            all published results, about 90 minutes
+  zeolite-bench figures                            all published results, up to two hours
 
 zeolite must be built (`cargo build --release`). Other relays are found on PATH or by a variable:
 STRFRY_BIN=/path/to/strfry. A relay that breaks gives error rows that say why. Ctrl-C ends every process

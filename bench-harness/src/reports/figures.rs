@@ -48,7 +48,7 @@ const STORE_CACHE: &str = "store-cache";
 
 const FIGURES_EXAMPLES: &str = "\
 Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, root and 50 GB of
-disk, and takes about 90 minutes on two cores. nosfry takes part if it is installed. The page, its raw results and the
+disk, and takes up to two hours on two cores. nosfry takes part if it is installed. The page, its raw results and the
 tables of README.md are replaced once every section has been measured. If a section fails, the exit code is 1.
 
 Examples:
