@@ -44,9 +44,10 @@ pub use collector::PUBLIC_IDS_FILE;
 pub use limits::Limits;
 pub use machine::Horizon;
 pub use machine::{
-    Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Finding, Input, Machine,
-    PersonReport, PersonState, Phase, Progress, QueryPurpose, RecentIds, ReconcileError,
+    Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Fact, Finding, Input,
+    Machine, PersonReport, PersonState, Phase, Progress, QueryPurpose, RecentIds, ReconcileError,
     ReconcileStep, Record, RestoreReport, SetStep, Side, Summary, UpstreamReport, UpstreamState,
+    Verdict,
 };
 pub use mirror::Mirror;
 pub use net::{

@@ -61,6 +61,7 @@ pub use results::collection::{
     Collection, PersonReport, PersonState, RestoreReport, UpstreamReport, UpstreamState,
 };
 pub use results::progress::{Counts, End, Finding, Phase, Progress, Summary};
+pub use results::verdict::{Fact, Verdict};
 pub use sync_state::record::Record;
 pub(crate) use transfers::restore_delivery::{Delivery, SharedDelivery};
 
@@ -72,9 +73,9 @@ use peer::Peer;
 use plan::removals::RemovalScope;
 use plan::scope::Scope;
 use plan::strategy::Strategy;
-pub(crate) use plan::strategy::SyncSubject;
+pub(crate) use plan::strategy::{KeyUse, SyncSubject};
 use private_events::{HeldKinds, settings_for};
-use results::verdict::Evidence;
+use results::evidence::Evidence;
 use sync_state::coverage::Coverage;
 use transfers::Transfers;
 
@@ -171,6 +172,9 @@ impl Machine {
         let into = DestinationRelay::new(&of_into, &machine.scope, jitter(seed));
         machine.transfers.has_store = false;
         machine.transfers.held_kinds = HeldKinds::between_relays(&settings);
+        if settings.auth_key_file.is_some() && !settings.sends_private() {
+            machine.strategy.key_use = KeyUse::OnlyToWrite;
+        }
         machine.settings.auth_key_file = settings.auth_key_file;
         machine.disable_digests();
         Self { into: Some(Box::new(into)), is_local_lost: true, ..machine }

@@ -1,7 +1,8 @@
 //! The final result of each mirror, and the combined result of the run.
 
 use zeolite_mirror::{
-    Cause, Collection, End, Finding, Progress, Settings, Summary, UpstreamReport, UpstreamState,
+    Cause, Collection, End, Fact, Finding, Progress, Settings, Summary, UpstreamReport,
+    UpstreamState, Verdict,
 };
 use zeolite_relay::mirrors::MirrorStatus;
 
@@ -30,8 +31,16 @@ impl MirrorOutcome {
         &self.progress.findings
     }
 
-    pub(super) fn note_held_back(&mut self, events: u64) {
-        self.progress.findings.extend(Finding::private_held_back(events));
+    fn verdict(&self) -> Verdict {
+        Verdict { end: self.summary.end.clone(), findings: self.findings().to_vec() }
+    }
+
+    /// Adds what the store has found out after the mirror has ended.
+    pub(super) fn add_finding(&mut self, finding: Finding) {
+        let facts = [Fact::Part(self.verdict()), Fact::Missing(finding)];
+        let Verdict { end, findings } = Verdict::conclude(&self.settings, facts);
+        self.summary.end = end;
+        self.progress.findings = findings;
     }
 
     /// The number of private events that were not uploaded for lack of `--private`.
@@ -100,7 +109,7 @@ impl RunOutcome {
     }
 
     pub(super) fn is_success(&self) -> bool {
-        self.failures().is_empty()
+        self.end().is_success()
     }
 
     fn are_all_dead(&self) -> bool {
@@ -111,17 +120,12 @@ impl RunOutcome {
         self.mirrors.iter().filter(|mirror| !mirror.summary.end.is_success()).collect()
     }
 
-    /// Combines the end states of all mirrors into one.
+    /// The result of the whole run. If there are several mirrors, a failure names the first that failed.
     pub(super) fn end(&self) -> End {
-        if let [only] = &self.mirrors[..] {
-            return only.summary.end.clone();
-        }
-        let has_end = |end: End| self.mirrors.iter().any(|mirror| mirror.summary.end == end);
+        let parts = self.mirrors.iter().map(|mirror| Fact::Part(mirror.verdict()));
+        let end = Verdict::conclude(&self.mirrors[0].settings, parts).end;
         let failures = self.failures();
-        let Some(first) = failures.first() else {
-            let ends = [End::Stopped, End::DryRun];
-            return ends.into_iter().find(|end| has_end(end.clone())).unwrap_or(End::Converged);
-        };
+        let Some(first) = failures.first().filter(|_| self.mirrors.len() > 1) else { return end };
         if self.are_all_dead() {
             return End::Unreachable("no relay has answered".to_owned());
         }

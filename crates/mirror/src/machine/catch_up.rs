@@ -41,7 +41,7 @@ use super::plan::scope::Scope;
 use super::plan::strategy::{CheckEffort, Strategy, SyncSubject};
 use super::plan::window::{Chunk, ChunkKey, Role, Window};
 use super::results::cause::Cause;
-use super::results::verdict::Observation;
+use super::results::evidence::Observation;
 use super::set_check::{SAMPLE_EVENTS_BRIEF, SAMPLE_EVENTS_MIN};
 use super::transfers::Mark;
 use crate::settings::{Mode, Settings};

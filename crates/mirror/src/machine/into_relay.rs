@@ -23,7 +23,7 @@ use super::plan::scope::Scope;
 use super::plan::strategy::Strategy;
 use super::plan::window::{EventKey, Role, Window};
 use super::recent_ids::RecentIds;
-use super::results::verdict::Observation;
+use super::results::evidence::Observation;
 use super::set_check::{SetCheck, SetVerdict};
 use super::transfers::read_back::ReadBack;
 use super::transfers::{IngestQueue, deleted_as_superseded, rejection_label};

@@ -9,15 +9,7 @@ use std::collections::BTreeSet;
 use zeolite_proto::Kind;
 
 use super::interface::Side;
-use super::results::cause::Cause;
-use super::results::progress::{End, Finding};
 use crate::settings::Settings;
-
-const KEY_UNUSED: &str = "the key is not used to read, so private messages and any other events \
-    that require authentication are held back";
-
-const KEY_ADVICE: &str = "if the destination is your own replica, add --private to copy everything \
-    that the key can read";
 
 /// The kinds that a mirror does not pass on.
 #[derive(Debug, Default)]
@@ -59,21 +51,4 @@ pub(crate) fn may_authenticate(settings: &Settings, side: Side) -> bool {
 pub(super) fn settings_for(settings: &Settings, side: Side) -> Settings {
     let auth_key_file = settings.auth_key_file.clone().filter(|_| may_authenticate(settings, side));
     Settings { auth_key_file, ..settings.clone() }
-}
-
-/// Amends the verdict of a mirror between two relays that has a key, but reads without it.
-pub(super) fn explain_unused_key(settings: &Settings, end: &mut End, findings: &mut Vec<Finding>) {
-    if settings.auth_key_file.is_none() || settings.sends_private() {
-        return;
-    }
-    findings.retain(|finding| finding.cause != Cause::PrivateKinds);
-    findings.push(Finding::new(Cause::PublicOnly, false, 1, KEY_UNUSED.into(), KEY_ADVICE));
-    // A relay that has not been shown the key has not rejected it.
-    if let Some(login) = findings.iter_mut().find(|finding| finding.cause == Cause::Login)
-        && matches!(end, End::LoginRefused(_))
-    {
-        login.advice = "to read with the key, add --private, but only if the destination is your \
-                        own replica; to write, use a key that the destination accepts";
-        *end = End::Incomplete(login.what.clone());
-    }
 }

@@ -26,8 +26,8 @@ use super::plan::horizon::Horizon;
 use super::plan::scope::Scope;
 use super::plan::span::Span;
 use super::private_events::HeldKinds;
+use super::results::evidence::Observation;
 use super::results::progress::Counts;
-use super::results::verdict::Observation;
 use super::sync_state::rejections::Rejected;
 use crate::settings::{Direction, Settings};
 

@@ -23,7 +23,7 @@ use super::store::LocalStore;
 use super::worker::{
     CaughtUp, LaneOptions, SessionOptions, WorkerResult, WorkerSetup, next_selection, signer_pubkey,
 };
-use crate::machine::{Progress, RecentIds, Selection};
+use crate::machine::{KeyUse, Progress, RecentIds, Selection};
 use crate::settings::Direction;
 
 /// Downloaded ids that the upload lane skips. A forgotten id costs one redundant upload.
@@ -76,9 +76,15 @@ impl<S: LocalStore> WorkerSetup<S> {
         let mut selections = BTreeMap::new();
         let mut report = MergedReport::default();
         let (version, parts) = self.plan(&splitter);
+        let has_private_lane = parts.contains_key(&Lane::Private);
         for (lane, part) in parts {
             let private = (lane == Lane::Private).then(|| part.clone());
-            let terms = LaneOptions { private, downloaded: downloaded.clone() };
+            let key_use = match lane {
+                Lane::Public => Some(KeyUse::PublicLane { has_private_lane }),
+                Lane::Private => Some(KeyUse::PrivateLane),
+                Lane::Upload => None,
+            };
+            let terms = LaneOptions { private, key_use, downloaded: downloaded.clone() };
             let (selection, selected) = watch::channel((version, part));
             let run = self.for_lane(lane, selected, sender.clone());
             report.lanes.insert(lane, LaneState::new(run.progress.subscribe()));
@@ -121,7 +127,7 @@ impl<S: LocalStore> WorkerSetup<S> {
                 }
             }
         }
-        report.ended()
+        report.ended(&self.settings)
     }
 
     fn for_lane(

@@ -27,7 +27,7 @@ use super::records::SyncStatePersister;
 use super::store::{LocalStore, StoreWorker};
 use super::up_policy::{UpPolicy, Verdict};
 use crate::machine::{
-    Claims, Counts, Effect, End, Input, Machine, Phase, Progress, RecentIds, Selection,
+    Claims, Counts, Effect, End, Input, KeyUse, Machine, Phase, Progress, RecentIds, Selection,
     SharedDelivery, Side, Summary, SyncSubject, may_authenticate,
 };
 use crate::settings::Settings;
@@ -102,6 +102,7 @@ pub(crate) struct SessionOptions {
 pub(super) struct LaneOptions {
     /// Filters for private kinds, which override the configured filters.
     pub private: Option<Selection>,
+    pub key_use: Option<KeyUse>,
     /// The events that any of the run's workers has downloaded, which are not uploaded again.
     pub downloaded: Option<Arc<Mutex<RecentIds>>>,
 }
@@ -218,6 +219,9 @@ impl<S: LocalStore> WorkerSetup<S> {
             };
             machine.use_collector_strategy(subject, session.is_listed, session.is_essential);
             machine.set_delivery(session.delivery.clone());
+        }
+        if let Some(key_use) = lane.key_use {
+            machine.restrict_key(key_use);
         }
         if let Some(selection) = &lane.private {
             machine.set_filters(selection);

@@ -127,7 +127,7 @@ impl Scheduler {
         let what = format!("the relays of {} have no notes by them", format_list(&labels));
         let advice = "check the key, and name a relay that has the notes with --from";
         let count = labels.len() as u64;
-        (count > 0).then(|| Finding::new(Cause::NothingShown, false, count, what, advice))
+        (count > 0).then(|| Finding::new(Cause::NothingShown, count, what, advice))
     }
 
     fn unread_inboxes_finding(&self) -> Option<Finding> {
@@ -154,7 +154,7 @@ impl Scheduler {
         );
         let advice = "run it again when they can be read, or remove them from the relay list";
         let count = relays.len() as u64;
-        (count > 0).then(|| Finding::new(Cause::InboxUnread, false, count, what, advice))
+        (count > 0).then(|| Finding::new(Cause::InboxUnread, count, what, advice))
     }
 
     fn shrunk_lists_finding(&self) -> Option<Finding> {
@@ -172,7 +172,7 @@ impl Scheduler {
         }
         let advice = "`zeolite-relay export --archived` has the earlier versions; a restore sends the \
                       short one only with --restore-anyway=shrunk";
-        Some(Finding::new(Cause::ShrunkList, false, shrunk.len() as u64, what, advice))
+        Some(Finding::new(Cause::ShrunkList, shrunk.len() as u64, what, advice))
     }
 
     fn encrypted_blocklist_finding(&self) -> Option<Finding> {
@@ -196,7 +196,6 @@ impl Scheduler {
         );
         Some(Finding::new(
             Cause::BlockListUnread,
-            false,
             count,
             what,
             "name the relays to avoid with --blocked-relays",
@@ -218,7 +217,7 @@ fn unread_people_finding(named: &[PersonReport]) -> Option<Finding> {
     } else {
         "run it again when one of these relays can be read; --from adds a relay that has a newer list"
     };
-    Some(Finding::new(Cause::PersonUnread, true, unread.len() as u64, what, advice))
+    Some(Finding::new(Cause::PersonUnread, unread.len() as u64, what, advice))
 }
 
 fn unread_follows(unread: &[PersonReport]) -> Option<Finding> {
@@ -228,7 +227,7 @@ fn unread_follows(unread: &[PersonReport]) -> Option<Finding> {
     let labels: Vec<String> = unread.iter().map(PersonReport::label).collect();
     let what = format!("these follows could be read nowhere: {}", format_list(&labels));
     let advice = "name a relay that has their newer lists or their notes with --from";
-    Some(Finding::new(Cause::FollowsUnread, false, unread.len() as u64, what, advice))
+    Some(Finding::new(Cause::FollowsUnread, unread.len() as u64, what, advice))
 }
 
 /// Formats a list as "a, b, c and 4 more".

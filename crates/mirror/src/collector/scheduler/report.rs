@@ -7,7 +7,7 @@ use super::Scheduler;
 use super::people::{PeopleReports, format_list};
 use crate::collector::job::{Job, ReadStatus, Task};
 use crate::collector::upstream::Upstream;
-use crate::machine::{Cause, Collection, End, Finding, Phase, Progress};
+use crate::machine::{Cause, Collection, End, Fact, Finding, Phase, Progress, Verdict};
 
 impl Scheduler {
     fn assigned_upstreams(&self) -> impl Iterator<Item = &Upstream> {
@@ -39,20 +39,26 @@ impl Scheduler {
             Phase::CatchUp
         };
         progress.trouble = self.upstream_connect_error().or(progress.trouble);
-        progress.findings = self.findings();
+        progress.findings = self.verdict().findings;
         progress
     }
 
-    /// Returns all findings, failures first.
-    fn findings(&self) -> Vec<Finding> {
+    /// Success requires reading every configured upstream, and one write relay of each configured
+    /// person. A restore must also have run for each of them.
+    fn verdict(&self) -> Verdict {
         let mut findings = self.findings_of_people(&self.people_reports());
         findings.extend(self.restore_failure());
         findings.extend(self.restores.undelivered_finding.clone());
-        findings.extend(self.findings_of_relays());
-        findings.extend(self.unresponsive_relays());
-        findings.extend(self.withheld_event_findings());
-        findings.sort_by_key(|finding| !finding.is_failure);
-        findings
+        let mut facts: Vec<Fact> = findings.into_iter().map(Fact::Missing).collect();
+        facts.extend(self.facts_of_relays());
+        facts.extend(self.unresponsive_relays().map(Fact::Missing));
+        facts.extend(self.withheld_event_findings().into_iter().map(Fact::Missing));
+        facts.extend(self.local_failure.clone().map(|why| Fact::Ended(End::LocalFailed(why))));
+        if !self.assigned_upstreams().any(|upstream| upstream.has_answered) {
+            let why = self.upstream_connect_error().unwrap_or_default();
+            facts.push(Fact::Ended(End::Unreachable(format!("no relay has answered; {why}"))));
+        }
+        Verdict::conclude(&self.settings, facts)
     }
 
     /// Why this relay fails the run: it is configured but unreadable, or a restore to it failed.
@@ -84,7 +90,7 @@ impl Scheduler {
         }
         let what = format!("{} could not be read", format_list(&relays));
         let advice = "check the URL and run it again when the relay is back, or leave it out";
-        Some(Finding::new(Cause::RelayUnread, true, relays.len() as u64, what, advice))
+        Some(Finding::new(Cause::RelayUnread, relays.len() as u64, what, advice))
     }
 
     /// The first connection error of a configured upstream. The text identifies the relay.
@@ -94,8 +100,8 @@ impl Scheduler {
         failures.filter(|failure| failure.retry_at > 0).map(|it| it.reason.clone()).next()
     }
 
-    /// Merges findings by cause. Failures of listed relays are routine, so they become warnings.
-    fn findings_of_relays(&self) -> Vec<Finding> {
+    /// Merges findings by cause. Listed relays fail routinely, so the run can do without them.
+    fn facts_of_relays(&self) -> Vec<Fact> {
         let mut merged: BTreeMap<(Reverse<bool>, Cause), (Finding, u64)> = BTreeMap::new();
         for upstream in self.assigned_upstreams() {
             let mut counted = Vec::new();
@@ -103,28 +109,30 @@ impl Scheduler {
             let findings = upstream.reported_jobs().flat_map(Job::findings);
             // Only the inboxes of the configured people are reported, by `findings_of_people`.
             for finding in findings.filter(|finding| finding.cause != Cause::InboxUnread) {
-                let is_grave = is_failing || finding.cause == Cause::LocalFailure;
-                let is_failure = finding.is_failure && is_grave;
-                let key = (Reverse(is_failure), finding.cause);
+                let is_required = match finding.cause {
+                    Cause::LocalFailure => true,
+                    _ => is_failing && finding.is_failure,
+                };
+                let key = (Reverse(is_required), finding.cause);
                 let (sum, relays) = merged.entry(key).or_insert_with(|| {
                     let what = format!("{}: {}", upstream.display_url(), finding.what);
                     let advice = self.advice(finding, upstream);
-                    (Finding { is_failure, count: 0, what, advice, ..finding.clone() }, 0)
+                    (Finding { count: 0, what, advice, ..finding.clone() }, 0)
                 });
                 sum.count += finding.count;
                 *relays += u64::from(!counted.contains(&key));
                 counted.push(key);
             }
         }
-        let findings = merged.into_values().map(|(mut finding, relays)| {
+        let facts = merged.into_iter().map(|((Reverse(is_required), _), (mut finding, relays))| {
             match relays - 1 {
                 0 => {}
                 1 => finding.what += " (and at 1 more relay)",
                 more => finding.what += &format!(" (and at {more} more relays)"),
             }
-            finding
+            if is_required { Fact::Missing(finding) } else { Fact::Optional(finding) }
         });
-        findings.collect()
+        facts.collect()
     }
 
     fn advice(&self, finding: &Finding, upstream: &Upstream) -> &'static str {
@@ -176,20 +184,8 @@ impl Scheduler {
         }
     }
 
-    /// The result of a finished run. Success requires reading every configured upstream, and one
-    /// write relay of each configured person. A restore must also have run for each of them.
+    /// The result of a finished run.
     pub(in crate::collector) fn end(&self) -> End {
-        if let Some(why) = &self.local_failure {
-            return End::LocalFailed(why.clone());
-        }
-        if !self.assigned_upstreams().any(|upstream| upstream.has_answered) {
-            let why = self.upstream_connect_error().unwrap_or_default();
-            return End::Unreachable(format!("no relay has answered; {why}"));
-        }
-        match self.findings().into_iter().find(|finding| finding.is_failure) {
-            Some(failure) => End::Incomplete(failure.what),
-            None if self.settings.dry_run => End::DryRun,
-            None => End::Converged,
-        }
+        self.verdict().end
     }
 }

@@ -112,7 +112,7 @@ impl Scheduler {
         let what = format!("no write relay has {count} of the {all} events, such as {example}");
         let advice = "add a relay that takes them to the relay list, or have one lift its refusal, \
                       and restore again; --since or --filter leaves them out";
-        Some(Finding::new(Cause::OnNoRelay, true, count, what, advice))
+        Some(Finding::new(Cause::OnNoRelay, count, what, advice))
     }
 
     pub(super) fn restore_report(&self, upstream: &Upstream) -> Option<RestoreReport> {
@@ -243,7 +243,7 @@ impl Scheduler {
             what += &format!(" (and nothing of {} more)", waiting.len() - 1);
         }
         let count = waiting.len() as u64;
-        Some(Finding { cause: Cause::NotRestored, is_failure: true, count, what, advice })
+        Some(Finding::new(Cause::NotRestored, count, what, advice))
     }
 
     /// Reports the events that a restore withholds.
@@ -284,7 +284,7 @@ impl Scheduler {
         for (cause, count, why, advice) in notes.into_iter().filter(|(_, count, ..)| *count > 0) {
             let events = if count == 1 { "event" } else { "events" };
             let what = format!("the restore holds back {count} {events} {why}");
-            findings.push(Finding { cause, is_failure: false, count, what, advice });
+            findings.push(Finding::new(cause, count, what, advice));
         }
         findings
     }

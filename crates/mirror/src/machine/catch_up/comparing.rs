@@ -41,7 +41,7 @@ use crate::machine::plan::horizon::{Cut, Cutoffs};
 use crate::machine::plan::span::{Span, Spans};
 use crate::machine::plan::strategy::CheckEffort;
 use crate::machine::plan::window::{ChunkKey, Window};
-use crate::machine::results::verdict::Observation;
+use crate::machine::results::evidence::Observation;
 use crate::machine::set_check::{SAMPLE_EVENTS_BRIEF, SetCheck, SetVerdict};
 use crate::settings::{Direction, Settings};
 

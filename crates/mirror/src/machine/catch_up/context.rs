@@ -8,7 +8,7 @@ use crate::machine::peer::Peer;
 use crate::machine::plan::span::Span;
 use crate::machine::plan::strategy::Strategy;
 use crate::machine::plan::window::Window;
-use crate::machine::results::verdict::{
+use crate::machine::results::evidence::{
     Evidence, LOCAL_REJECTIONS, Observation, UPLOAD_REJECTIONS,
 };
 use crate::machine::sync_state::coverage::Coverage;

@@ -12,7 +12,7 @@ use crate::machine::peer::{PageEvent, PagerOptions, Past};
 use crate::machine::plan::span::Span;
 use crate::machine::plan::strategy::CheckEffort;
 use crate::machine::plan::window::{ChunkKey, EventKey, Role, Window};
-use crate::machine::results::verdict::{Observation, PagingFlaw};
+use crate::machine::results::evidence::{Observation, PagingFlaw};
 use crate::machine::sync_state::coverage::RescanTier;
 
 /// Only this many filter chunks look past an empty page, unless the relay hides events.

@@ -7,7 +7,7 @@ use super::Context;
 use crate::machine::peer::ProbeResult;
 use crate::machine::plan::scope::private_part;
 use crate::machine::plan::window::Window;
-use crate::machine::results::verdict::Observation;
+use crate::machine::results::evidence::Observation;
 
 /// How many of the newest private events to inspect.
 const SAMPLE_EVENTS: u64 = 20;

@@ -7,7 +7,7 @@ use zeolite_proto::Kind;
 use super::{CatchUp, Context, Stage};
 use crate::machine::plan::strategy::SyncSubject;
 use crate::machine::plan::window::{Role, Window};
-use crate::machine::results::verdict::Observation;
+use crate::machine::results::evidence::Observation;
 use crate::settings::Mode;
 
 impl CatchUp {

@@ -23,7 +23,7 @@ use crate::machine::peer::PageEvent;
 use crate::machine::peer::query::Query;
 use crate::machine::plan::removals::{RemovalScope, target_filters};
 use crate::machine::plan::span::Span;
-use crate::machine::results::verdict::Observation;
+use crate::machine::results::evidence::Observation;
 use crate::machine::sync_state::coverage::Ticket;
 use crate::machine::sync_state::record::RemovalPasses;
 use crate::settings::Direction;

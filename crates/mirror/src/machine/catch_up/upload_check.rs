@@ -1,7 +1,7 @@
 //! Verifies a catch-up's uploads: detects silently dropped events and upstream data loss.
 
 use super::context::Context;
-use crate::machine::results::verdict::Observation;
+use crate::machine::results::evidence::Observation;
 use crate::machine::transfers::Mark;
 use crate::machine::transfers::read_back::DROPPED;
 

@@ -13,7 +13,7 @@ use crate::machine::interface::{
 };
 use crate::machine::peer::DownloadEvent;
 use crate::machine::plan::window::Window;
-use crate::machine::results::verdict::Observation;
+use crate::machine::results::evidence::Observation;
 
 #[derive(Debug)]
 pub(super) struct Uploading {

@@ -10,12 +10,11 @@ use crate::machine::interface::Effect;
 use crate::machine::peer::Peer;
 use crate::machine::plan::scope::is_gift_wraps;
 use crate::machine::plan::strategy::SyncSubject;
-use crate::machine::private_events::explain_unused_key;
 use crate::machine::results::cause::Cause;
+use crate::machine::results::evidence::{LOCAL_REJECTIONS, Observation, UPLOAD_REJECTIONS};
+use crate::machine::results::facts::Run;
 use crate::machine::results::progress::{Counts, End, Finding, Phase, Summary};
-use crate::machine::results::verdict::{
-    LOCAL_REJECTIONS, Observation, UPLOAD_REJECTIONS, conclude,
-};
+use crate::machine::results::verdict::{Fact, Verdict};
 use crate::machine::transfers::Mark;
 use crate::machine::{ConnectionState, Machine};
 use crate::settings::Direction;
@@ -60,7 +59,7 @@ impl Machine {
         if self.settings.live_only {
             // With `live_only`, no catch-up follows a gap, so refresh the findings here.
             if self.schedule.take_due(self.peer.now()).is_some() {
-                self.conclude();
+                self.conclude(None);
             }
             let (catch_up, mut ctx) = self.context();
             catch_up.removals.pump(&mut ctx);
@@ -139,7 +138,7 @@ impl Machine {
         if let Some(text) = &self.refused_login {
             self.evidence.add(Observation::LoginRefused(text.clone()));
         }
-        let end = self.conclude();
+        let end = self.conclude(None);
         self.catch_up.record_result(end.is_success(), self.strategy.subject);
         if end.is_success() {
             self.peer.client.take_trouble();
@@ -169,8 +168,8 @@ impl Machine {
         }
     }
 
-    /// Publishes the findings, and returns the result.
-    fn conclude(&mut self) -> End {
+    /// Publishes the findings, and returns the result. `ended` is set if the machine is ending.
+    fn conclude(&mut self, ended: Option<End>) -> End {
         let mut evidence = self.evidence.clone();
         // The sync state may hold rejections from runs in the other direction.
         match self.settings.dir {
@@ -209,12 +208,11 @@ impl Machine {
         if has_auth_hint && evidence.count(Cause::Withheld) == 0 {
             evidence.add(Observation::Redacted(AUTH_HINT_NOTICE.to_owned()));
         }
-        let (mut end, mut findings) =
-            conclude(&self.settings, self.strategy.subject, &self.scope, &evidence);
-        findings.extend(Finding::private_held_back(self.transfers.ledger.count(Mark::HeldBack)));
-        if self.into.is_some() {
-            explain_unused_key(&self.settings, &mut end, &mut findings);
-        }
+        let Self { settings, strategy, scope, .. } = self;
+        let mut facts = Run { settings, strategy, scope, evidence: &evidence }.facts(ended);
+        let held_back = Finding::private_held_back(self.transfers.ledger.count(Mark::HeldBack));
+        facts.extend(held_back.map(Fact::Missing));
+        let Verdict { end, findings } = Verdict::conclude(settings, facts);
         self.progress.findings = findings;
         end
     }
@@ -235,7 +233,7 @@ impl Machine {
         let has_news =
             self.evidence.take_change() || trouble.is_some() || phase != self.progress.phase;
         if phase == Phase::Live && has_news {
-            self.conclude();
+            self.conclude(None);
         }
         let progress = &mut self.progress;
         let transferred = |counts: &Counts| counts.stored + counts.accepted;
@@ -266,7 +264,7 @@ impl Machine {
         }
         self.mark_live_period_synced(true);
         self.coverage.commit(self.transfers.inbox.oldest_ticket(), self.peer.wall());
-        self.conclude();
+        let end = self.conclude(Some(end));
         self.connection = ConnectionState::Finished;
         self.publish_progress();
         let summary = Summary { end, counts: self.progress.counts.clone() };

@@ -7,8 +7,8 @@ use zeolite_client::RelayRole;
 use crate::machine::Machine;
 use crate::machine::peer::claims::{Claimant, Claims};
 use crate::machine::plan::scope::{Scope, Selection};
-use crate::machine::plan::strategy::SyncSubject;
-use crate::machine::results::verdict::Observation;
+use crate::machine::plan::strategy::{KeyUse, SyncSubject};
+use crate::machine::results::evidence::Observation;
 use crate::machine::sync_state::record::Record;
 use crate::machine::sync_state::rejections::Rejected;
 use crate::machine::transfers::Ledger;
@@ -33,6 +33,10 @@ impl Machine {
             machine.use_collector_strategy(SyncSubject::Filters, true, false);
         }
         machine
+    }
+
+    pub(crate) fn restrict_key(&mut self, key_use: KeyUse) {
+        self.strategy.key_use = key_use;
     }
 
     /// Joins a claim table, to avoid fetching events that another machine is fetching.

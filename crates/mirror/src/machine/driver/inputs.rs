@@ -8,8 +8,8 @@ use zeolite_proto::{Event, EventId, Outcome, Prefix, Reason, StorageLimit, Times
 use crate::machine::interface::{Effect, Input, Side};
 use crate::machine::limits::LOCAL_OUTAGES_MAX;
 use crate::machine::plan::span::Span;
+use crate::machine::results::evidence::Observation;
 use crate::machine::results::progress::End;
-use crate::machine::results::verdict::Observation;
 use crate::machine::transfers::{self, Mark, Origin};
 use crate::machine::{ConnectionState, Machine};
 use crate::settings::Direction;

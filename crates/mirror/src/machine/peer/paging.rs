@@ -21,7 +21,7 @@ use crate::limits::Limits;
 use crate::machine::limits::{FILTERS_MAX, PAGES_IN_FLIGHT_MAX};
 use crate::machine::plan::span::Span;
 use crate::machine::plan::window::{ChunkKey, EventKey, Window};
-use crate::machine::results::verdict::PagingFlaw;
+use crate::machine::results::evidence::PagingFlaw;
 
 /// The page size for a relay that advertises no `max_limit`.
 const PAGE_EVENTS_DEFAULT: usize = 500;

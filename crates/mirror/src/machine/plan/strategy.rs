@@ -23,9 +23,24 @@ pub(crate) enum SyncSubject {
     People,
 }
 
+/// What a machine may do with the mirror's key, if there is one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyUse {
+    Unrestricted,
+    /// A mirror between two relays reads without the key, unless `private` is set.
+    OnlyToWrite,
+    /// The machine downloads into a public store, and therefore does not authenticate.
+    PublicLane {
+        has_private_lane: bool,
+    },
+    /// The machine authenticates, and downloads only a public store's private kinds.
+    PrivateLane,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(in crate::machine) struct Strategy {
     pub subject: SyncSubject,
+    pub key_use: KeyUse,
     /// Whether to save digests. They require a store that reports its removals.
     pub keeps_digests: bool,
     /// The store's policy evicts events. They are not downloaded again until that policy changes,
@@ -45,6 +60,7 @@ impl Strategy {
     pub(in crate::machine) fn of_mirror(settings: &Settings) -> Self {
         Self {
             subject: SyncSubject::Filters,
+            key_use: KeyUse::Unrestricted,
             keeps_digests: !settings.dry_run,
             store_evicts: false,
             refinements_max: RANGE_SPLIT_DEPTH_MAX,
@@ -63,6 +79,7 @@ impl Strategy {
     ) -> Self {
         Self {
             subject,
+            key_use: self.key_use,
             keeps_digests: self.keeps_digests,
             store_evicts: self.store_evicts,
             refinements_max: if subject == SyncSubject::People { 0 } else { RANGE_SPLIT_DEPTH_MAX },

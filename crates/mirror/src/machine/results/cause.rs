@@ -1,5 +1,7 @@
 //! The causes of findings. `docs/reference/findings.md` is generated from this table.
 
+use crate::settings::{Mode, Settings};
+
 macro_rules! causes {
     ($($(#[doc = $meaning:literal])+ $cause:ident = $name:literal, $severity:ident;)+) => {
         /// Why events are missing, or may be. [`Finding::is_failure`](crate::Finding::is_failure) says whether
@@ -18,12 +20,38 @@ macro_rules! causes {
                     $(Self::$cause => $name,)+
                 }
             }
+
+            /// Whether it fails a run with these settings.
+            pub(super) fn is_failure(self, settings: &Settings) -> bool {
+                match self {
+                    $(Self::$cause => $severity(settings),)+
+                }
+            }
         }
 
-        /// The name of each cause, its usual severity, and its meaning.
+        /// Each cause, its severity, and its meaning.
         #[cfg(test)]
-        const TABLE: &[(&str, &str, &str)] = &[$(($name, stringify!($severity), concat!($($meaning),+))),+];
+        pub(super) const TABLE: &[(Cause, &str, &str)] =
+            &[$((Cause::$cause, stringify!($severity), concat!($($meaning),+))),+];
     };
+}
+
+// The severities that the table below can name.
+
+fn failure(_: &Settings) -> bool {
+    true
+}
+
+fn note(_: &Settings) -> bool {
+    false
+}
+
+fn failure_without_pagination(settings: &Settings) -> bool {
+    settings.mode == Mode::Negentropy
+}
+
+fn failure_without_audits(settings: &Settings) -> bool {
+    settings.live_only
 }
 
 causes! {
@@ -55,10 +83,10 @@ causes! {
     NotAccepted = "not_accepted", failure;
     /// The upstream's NIP-77 sets omit events that it serves, so the mirror falls back to
     /// pagination. This is a failure with `mode = "negentropy"`.
-    Contradicted = "contradicted", note;
+    Contradicted = "contradicted", failure_without_pagination;
     /// The upstream rejects or ignores the live subscription, so new events arrive only at the next
     /// comparison. This is a failure with `live_only`.
-    NotLive = "not_live", note;
+    NotLive = "not_live", failure_without_audits;
     /// Some events exceed the other relay's message size limit. The note lists the ids of the first
     /// ten.
     TooLarge = "too_large", note;
@@ -132,9 +160,11 @@ mod tests {
     #[test]
     fn reference_lists_every_finding() {
         let tables = ["failure", "note"].map(|wanted| {
-            let causes = TABLE.iter().filter(|(_, severity, _)| *severity == wanted);
-            let rows: String =
-                causes.map(|(name, _, meaning)| format!("| `{name}` |{meaning} |\n")).collect();
+            let is_wanted = |severity: &str| (severity == "failure") == (wanted == "failure");
+            let causes = TABLE.iter().filter(|(_, severity, _)| is_wanted(severity));
+            let rows: String = causes
+                .map(|(cause, _, meaning)| format!("| `{}` |{meaning} |\n", cause.name()))
+                .collect();
             format!("| {wanted} | what happened |\n|---|---|\n{rows}")
         });
         zeolite_testkit::check_tables("docs/reference/findings.md", &tables);

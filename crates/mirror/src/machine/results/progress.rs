@@ -134,7 +134,7 @@ impl Finding {
         let what = format!("held back {count} private {events}, such as direct messages");
         let advice = "to send them to your own replica, add --private, or set private = true in the \
                       [[mirror]] table";
-        (count > 0).then(|| Self::new(Cause::PrivateHeldBack, false, count, what, advice))
+        (count > 0).then(|| Self::new(Cause::PrivateHeldBack, count, what, advice))
     }
 
     /// The upstream state that this failure implies.
@@ -145,14 +145,9 @@ impl Finding {
         }
     }
 
-    pub(crate) fn new(
-        cause: Cause,
-        is_failure: bool,
-        count: u64,
-        what: String,
-        advice: &'static str,
-    ) -> Self {
-        Self { cause, is_failure, count, what, advice }
+    /// [`Verdict::conclude`](crate::Verdict::conclude) sets the severity.
+    pub(crate) fn new(cause: Cause, count: u64, what: String, advice: &'static str) -> Self {
+        Self { cause, is_failure: false, count, what, advice }
     }
 }
 

@@ -8,7 +8,7 @@ use zeolite_proto::{Event, EventId, Kind, Timestamp};
 use crate::machine::limits::{CLOCK_SKEW_MAX, NEAR_FUTURE_S};
 use crate::machine::plan::filter_people::short_hash;
 use crate::machine::recent_ids::RecentIds;
-use crate::machine::results::verdict::{
+use crate::machine::results::evidence::{
     Evidence, LOCAL_REJECTIONS, Observation, UPLOAD_REJECTIONS,
 };
 

@@ -8,7 +8,7 @@ use zeolite_proto::{Event, EventId, Timestamp};
 use super::read_back::DROPPED;
 use super::{Mark, QueueResult, Transfers};
 use crate::machine::peer::{DownloadEvent, Peer};
-use crate::machine::results::verdict::Observation;
+use crate::machine::results::evidence::Observation;
 use crate::machine::sync_state::rejections::Rejected;
 
 /// With `live_only`, the upload queue is this many times larger, because no audit will recover a dropped event.

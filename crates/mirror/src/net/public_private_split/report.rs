@@ -5,17 +5,9 @@ use std::collections::BTreeMap;
 use tokio::sync::watch;
 
 use super::filters::Lane;
-use crate::machine::{Cause, End, Finding, Phase, Progress, Summary};
+use crate::machine::{End, Fact, Finding, Phase, Progress, Summary, Verdict};
 use crate::net::worker::{CaughtUp, WorkerResult};
-
-const MEMBERS_ONLY: &str = "events that the upstream serves only after authentication are left out, \
-    because anyone could read them here; private messages are still copied";
-
-const PUBLIC_ONLY: &str = "anyone can read this relay, so the key is used to download only private \
-    kinds, such as direct messages; any other events that require authentication are left out";
-
-const ADVICE: &str = "to copy them, make this relay private with auth.members_only = true; \
-    auth.republish = true would publish them instead";
+use crate::settings::Settings;
 
 pub(super) struct LaneState {
     progress: watch::Receiver<Progress>,
@@ -53,8 +45,8 @@ impl MergedReport {
 
     pub(super) fn progress(&self) -> Progress {
         let mut sum = Progress { phase: Phase::Finished, ..Progress::default() };
-        for (lane, state) in &self.lanes {
-            let mut progress = state.progress.borrow().clone();
+        for state in self.lanes.values() {
+            let progress = state.progress.borrow().clone();
             if (progress.phase as u8) < (sum.phase as u8) {
                 sum.phase = progress.phase;
             }
@@ -66,64 +58,26 @@ impl MergedReport {
             sum.have_waiting += progress.have_waiting;
             sum.method = sum.method.or(progress.method);
             sum.time_left = sum.time_left.max(progress.time_left);
-            for finding in
-                progress.findings.into_iter().filter_map(|it| self.translate_finding(*lane, it))
-            {
-                if finding.cause == Cause::MembersOnly && progress.phase != Phase::Connecting {
-                    // The anonymous lane's message would wrongly claim that no key is configured.
-                    progress.trouble = None;
-                }
-                match sum.findings.iter_mut().find(|it| it.cause == finding.cause) {
+            for finding in progress.findings {
+                let key = |it: &Finding| (it.cause, it.is_failure);
+                match sum.findings.iter_mut().find(|it| key(it) == key(&finding)) {
                     Some(earlier) => earlier.count += finding.count,
                     None => sum.findings.push(finding),
                 }
             }
             sum.trouble = sum.trouble.or(progress.trouble);
         }
-        // An upstream may also hide events without saying so.
-        let is_explained = sum.findings.iter().any(|it| it.cause == Cause::MembersOnly);
-        if self.lanes.contains_key(&Lane::Public) && !is_explained {
-            sum.findings.push(Finding::new(
-                Cause::PublicOnly,
-                false,
-                1,
-                PUBLIC_ONLY.into(),
-                ADVICE,
-            ));
-        }
         sum.findings.sort_by_key(|finding| !finding.is_failure);
         sum
     }
 
-    /// What a lane's finding means for the whole mirror. `None` if another lane makes up for it.
-    fn translate_finding(&self, lane: Lane, finding: Finding) -> Option<Finding> {
-        match (lane, finding.cause) {
-            (Lane::Public, Cause::Login) => {
-                Some(Finding::new(Cause::MembersOnly, true, 1, MEMBERS_ONLY.into(), ADVICE))
-            }
-            (Lane::Public, Cause::PrivateKinds) if self.lanes.contains_key(&Lane::Private) => None,
-            (Lane::Private, Cause::NothingShown) => None,
-            (Lane::Private, Cause::NotLive) => {
-                Some(Finding { cause: Cause::PrivateKinds, is_failure: false, ..finding })
-            }
-            _ => Some(finding),
-        }
-    }
-
-    /// The most serious result of any lane.
-    pub(super) fn ended(&self) -> WorkerResult {
+    pub(super) fn ended(&self, settings: &Settings) -> WorkerResult {
         let results = || self.lanes.values().filter_map(|state| state.ended.as_ref());
-        let worst = results().map(|ended| &ended.summary.end).min_by_key(|end| match end {
-            End::LocalFailed(_) => 0,
-            _ if !end.is_success() => 1,
-            End::Stopped => 2,
-            _ => 3,
+        let ends = self.lanes.values().map(|state| match &state.ended {
+            Some(ended) => Fact::Ended(ended.summary.end.clone()),
+            None => Fact::Ended(End::Stopped),
         });
-        let end = match worst {
-            Some(End::AuthRequired(_)) => End::Incomplete(MEMBERS_ONLY.to_owned()),
-            Some(end) => end.clone(),
-            None => End::Stopped,
-        };
+        let end = Verdict::conclude(settings, ends).end;
         let summary = Summary { end, counts: self.progress().counts };
         WorkerResult { summary, has_answered: results().any(|ended| ended.has_answered) }
     }

@@ -10,7 +10,7 @@ use crate::machine::catch_up::context::{Context, ReplanReason};
 use crate::machine::catch_up::digest_update::discard_digest;
 use crate::machine::limits::WINDOWS_WAITING_MAX;
 use crate::machine::plan::window::{Role, Window};
-use crate::machine::results::verdict::Observation;
+use crate::machine::results::evidence::Observation;
 
 impl Comparing {
     pub(super) fn interrupt(&mut self, text: String, ctx: &mut Context<'_>) {

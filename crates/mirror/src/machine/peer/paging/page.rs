@@ -8,7 +8,7 @@ use zeolite_proto::{EoseHint, Filter, Timestamp};
 
 use crate::machine::plan::span::Span;
 use crate::machine::plan::window::EventKey;
-use crate::machine::results::verdict::PagingFlaw;
+use crate::machine::results::evidence::PagingFlaw;
 
 #[derive(Debug)]
 pub(super) enum PagerReport {

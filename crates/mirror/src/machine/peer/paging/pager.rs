@@ -24,7 +24,7 @@ use super::page::{Page, PageSizes, PagerReport};
 use super::search_effort::{SeenEvents, narrower};
 use crate::machine::plan::span::Span;
 use crate::machine::plan::window::{EventKey, Window};
-use crate::machine::results::verdict::PagingFlaw;
+use crate::machine::results::evidence::PagingFlaw;
 
 /// The first `limit` for a chunk whose history is already synced, where little is usually new.
 const SMALL_LIMIT: usize = 4;

@@ -9,7 +9,7 @@ use crate::machine::peer::paging::backward_search::{BackwardSearch, SearchOutcom
 use crate::machine::peer::paging::page::{Page, PageSizes, PagerReport};
 use crate::machine::peer::paging::search_effort::SearchEffort;
 use crate::machine::plan::span::Span;
-use crate::machine::results::verdict::PagingFlaw;
+use crate::machine::results::evidence::PagingFlaw;
 
 impl Pager {
     /// Continues with `step`, starting one second before the cursor.

@@ -6,7 +6,7 @@ use super::{LIMIT_GROWTH, Pager, Past, Step};
 use crate::machine::peer::paging::backward_search::SearchOutcome;
 use crate::machine::peer::paging::page::{Page, PageSizes, PagerReport};
 use crate::machine::plan::span::Span;
-use crate::machine::results::verdict::PagingFlaw;
+use crate::machine::results::evidence::PagingFlaw;
 
 /// A page that ends with this many events in one second may be truncated, even if other pages were larger.
 const DENSE_SECOND_EVENTS: usize = 8;
