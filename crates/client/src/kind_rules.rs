@@ -8,9 +8,6 @@ use std::ops::RangeInclusive;
 
 use zeolite_proto::{Filter, Kind};
 
-/// The kinds that relays commonly show only to their authors and recipients (NIP-04, NIP-59).
-pub const PRIVATE_KINDS: [Kind; 2] = [Kind::DIRECT_MESSAGE, Kind::GIFT_WRAP];
-
 /// Maximum number of rejected kinds to isolate. A collector's own filters use 43 kinds.
 const ISOLATED_KINDS_MAX: usize = 64;
 
@@ -58,8 +55,7 @@ impl KindRules {
 
     fn is_isolated(&self, kind: Kind) -> bool {
         let mut isolated = self.isolated.iter().map_while(|slot| *slot);
-        isolated.any(|isolated| isolated == kind)
-            || (self.needs_kinds && PRIVATE_KINDS.contains(&kind))
+        isolated.any(|isolated| isolated == kind) || (self.needs_kinds && kind.is_private_message())
     }
 
     /// Splits `filter` by kind into chunks that together match the same stored events.
@@ -79,7 +75,7 @@ impl KindRules {
             return vec![filter.clone()];
         }
         let (private, refused): (Vec<Kind>, Vec<Kind>) =
-            isolated.into_iter().partition(|kind| PRIVATE_KINDS.contains(kind));
+            isolated.into_iter().partition(|kind| kind.may_be_private());
         let lists = [&others[..], &refused]
             .into_iter()
             .chain(private.chunks(1))
@@ -91,7 +87,7 @@ impl KindRules {
 /// Splits a generated list of kinds into the usual ones, and lists of rare ones that [`is_rare`] recognises.
 pub(crate) fn split_off_rare(kinds: &[Kind]) -> (Vec<Kind>, Vec<Vec<Kind>>) {
     let (usual, rare): (Vec<Kind>, Vec<Kind>) =
-        kinds.iter().partition(|kind| is_common(**kind) || PRIVATE_KINDS.contains(kind));
+        kinds.iter().partition(|kind| is_common(**kind) || kind.is_private_message());
     if rare.len() <= RARE_KINDS_PER_LIST / 2 {
         return (kinds.to_vec(), Vec::new());
     }

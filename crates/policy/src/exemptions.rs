@@ -22,10 +22,6 @@ use crate::limits::{
 };
 use crate::members::CONTACTS;
 
-/// Kinds whose content is a ciphertext: direct messages (NIP-04), group messages (NIP-EE), gift
-/// wraps (NIP-59), wallet messages (NIP-47) and messages to signers (NIP-46).
-const ENCRYPTED_KINDS: [u16; 9] = [4, 445, 1059, 21_059, 23_194, 23_195, 23_196, 23_197, 24_133];
-
 /// Whether a request to vanish is addressed to the relay with these URLs (NIP-62).
 pub(crate) fn targets_this_relay(request: EventRef<'_>, own_urls: &[String]) -> bool {
     let own_urls: Vec<_> = own_urls.iter().filter_map(|url| normalise_relay_url(url)).collect();
@@ -77,7 +73,7 @@ pub(crate) fn content_text_bytes(event: EventRef<'_>) -> usize {
 pub(crate) fn is_ciphertext(event: EventRef<'_>) -> bool {
     // NIP-04 appends "?iv=" and more base64.
     let is_base64 = |byte: &u8| byte.is_ascii_alphanumeric() || b"+/=?".contains(byte);
-    ENCRYPTED_KINDS.contains(&event.kind().0) && event.content().iter().all(is_base64)
+    event.kind().is_encrypted() && event.content().iter().all(is_base64)
 }
 
 /// The tag bytes that count as text. Each tag and each string costs one extra byte, so that empty

@@ -1,5 +1,7 @@
 //! Event kinds, and their storage classes under NIP-01.
 
+mod privacy;
+
 use std::fmt;
 
 /// An event kind, 0..=65535 (NIP-01).
@@ -65,28 +67,13 @@ impl Kind {
         matches!(self, Self::GIFT_WRAP | Self::EPHEMERAL_GIFT_WRAP)
     }
 
-    /// True for kinds that are not written for the public. A search leaves them out by default, and a
-    /// restore never sends them.
-    pub fn is_confidential(self) -> bool {
-        match self.0 {
-            // Direct messages, seals, their contents and gift wraps (NIP-04, NIP-17, NIP-59).
-            4 | 13..=15 | 1059 | 1060 => true,
-            // Keys and messages of encrypted groups (NIP-EE).
-            443..=445 => true,
-            // Wallets (NIP-60), including the legacy wallet kind.
-            7374..=7376 | 17_375 | 37_375 => true,
-            // Drafts and their relays (NIP-23, NIP-37, NIP-99).
-            1234 | 10_013 | 30_024 | 30_403 | 31_234 => true,
-            // The data of applications (NIP-78).
-            78 | 30_078 => true,
-            _ => false,
+    /// Names kinds in a message, as in `kind 4` or `kinds 4, 1059`.
+    pub fn describe_all(kinds: impl IntoIterator<Item: fmt::Display>) -> String {
+        match &*kinds.into_iter().map(|kind| kind.to_string()).collect::<Vec<_>>() {
+            [] => "no kind".to_owned(),
+            [one] => format!("kind {one}"),
+            several => format!("kinds {}", several.join(", ")),
         }
-    }
-
-    /// True for application data (NIP-78), drafts and their checkpoints (NIP-37). Where they are
-    /// private, only their author may read them: a `p` tag names no recipient.
-    pub fn is_author_only(self) -> bool {
-        matches!(self.0, 78 | 1234 | 30_078 | 31_234)
     }
 
     /// True for requests to join or leave, which a relay answers itself (NIP-43).

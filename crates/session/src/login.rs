@@ -36,7 +36,7 @@ settings! { pub struct LoginTerms {
     /// Event kinds that only their authors and recipients may read, after authenticating: by default
     /// direct messages, gift wraps, application data and drafts. An empty list makes every kind
     /// public.
-    private_kinds: BTreeSet<Kind> = vec![4, 78, 1_059, 1_234, 21_059, 30_078, 31_234], list(kind());
+    private_kinds: BTreeSet<Kind> = default_private_kinds(), list(kind());
     /// Public keys that may read everything, such as the keys of your own mirrors.
     privileged_pubkeys: BTreeSet<PubKey>, list(pubkey());
     /// Maximum number of keys that one connection may authenticate with.
@@ -65,6 +65,10 @@ settings! { pub struct LoginTerms {
         has_invitations: bool = false;
     }
 } }
+
+fn default_private_kinds() -> Vec<i64> {
+    Kind::all_that(Kind::may_be_private).map(|kind| i64::from(kind.0)).collect()
+}
 
 /// A callback that checks whether a key is currently a member. Compared by pointer identity.
 #[derive(Clone)]

@@ -12,7 +12,7 @@ use zeolite_proto::{Filter, Kind};
 
 use super::{LearnedLimits, LiveForm};
 use crate::filter_chunks::List;
-use crate::kind_rules::{PRIVATE_KINDS, is_rare};
+use crate::kind_rules::is_rare;
 use crate::refusal::{Refusal, Refused};
 
 /// Maximum number of chunks for all filters together: enough for 10,000 authors in lists of 5.
@@ -220,8 +220,11 @@ impl LearnedLimits {
             // Most relays require auth for a private kind on its own, but serve it in a mixed list.
             [_] if refused.kind == Refusal::Auth => return None,
             _ if !named.is_empty() => named,
-            kinds @ [_, _, ..] if refused.is_objection() || refused.kind == Refusal::Auth => {
-                PRIVATE_KINDS.into_iter().filter(|kind| kinds.contains(kind)).collect()
+            kinds @ [_, _, ..] if refused.kind == Refusal::Auth => {
+                kinds.iter().copied().filter(|kind| kind.may_be_private()).collect()
+            }
+            kinds @ [_, _, ..] if refused.is_objection() => {
+                kinds.iter().copied().filter(|kind| kind.is_private_message()).collect()
             }
             _ => return None,
         };
@@ -291,5 +294,5 @@ impl LearnedLimits {
 }
 
 fn are_private(kinds: &[Kind]) -> bool {
-    kinds.iter().all(|kind| PRIVATE_KINDS.contains(kind))
+    kinds.iter().all(|kind| kind.may_be_private())
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use zeolite_client::{Connection, Connector, Incoming, PRIVATE_KINDS, prefix, wire};
+use zeolite_client::{Connection, Connector, Incoming, prefix, wire};
 use zeolite_proto::{Event, Filter, FromRelay};
 
 use super::store::LocalStore;
@@ -72,7 +72,7 @@ impl AnonymousAccessCheck {
 fn sample(events: &[Event]) -> Option<Filter> {
     let is_public = |event: &&Event| {
         let kind = event.kind();
-        !PRIVATE_KINDS.contains(&kind) && !kind.is_author_only() && !kind.is_ephemeral()
+        !kind.may_be_private() && !kind.is_ephemeral()
     };
     let events: Vec<_> = events.iter().filter(is_public).take(SAMPLE_EVENTS_MAX).collect();
     // Some relays reject a filter without kinds.

@@ -324,8 +324,8 @@ fn save(config: &Config, store: &Store, moderation: &Moderation) -> anyhow::Resu
 
 pub(crate) fn public_messages_warning(config: &Config) -> Option<String> {
     let (configured, default) = (&config.auth.private_kinds, LoginTerms::default().private_kinds);
-    let is_stored_message = |kind: &&Kind| !kind.is_ephemeral() && !kind.is_author_only();
-    let public = kind_numbers(default.difference(configured).filter(is_stored_message));
+    let public =
+        kind_numbers(default.difference(configured).filter(|kind| kind.is_private_message()));
     (!public.is_empty()).then(|| {
         format!(
             "auth.private_kinds lacks {:?}, so every reader can download other people's encrypted \

@@ -129,8 +129,10 @@ pub(crate) fn held_back_warning(config: &Config, mirror: &Settings) -> Option<St
         return None;
     }
     let what = match UploadView::in_relay(config, mirror).viewer {
-        Some(_) => "holds back private kinds, such as direct messages",
-        None => "uploads nothing, because anonymous clients may not read this relay",
+        Some(_) => {
+            format!("holds back the private {}", Kind::describe_all(&config.auth.private_kinds))
+        }
+        None => "uploads nothing, because anonymous clients may not read this relay".to_owned(),
     };
     Some(format!("mirror {} {what}", mirror.name))
 }

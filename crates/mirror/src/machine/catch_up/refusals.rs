@@ -1,7 +1,7 @@
 //! Handles rejected requests by splitting the filters until the rejected kinds are isolated in
 //! their own windows. Those are still paginated and uploaded; the others sync as usual.
 
-use zeolite_client::{NextStep, PRIVATE_KINDS, Refusal, Refused, RejectedRequest};
+use zeolite_client::{NextStep, Refusal, Refused, RejectedRequest};
 use zeolite_proto::Kind;
 
 use super::{CatchUp, Context, Stage};
@@ -55,7 +55,7 @@ impl CatchUp {
     fn handle_kept_refusal(&mut self, window: &Window, refused: &Refused, ctx: &mut Context<'_>) {
         ctx.peer.client.take_trouble();
         ctx.peer.client.note_gain();
-        let is_private = matches!(kinds(window), [kind] if PRIVATE_KINDS.contains(kind));
+        let is_private = matches!(kinds(window), [kind] if kind.may_be_private());
         if !(is_private && refused.kind == Refusal::Auth && !ctx.peer.has_key) {
             self.ignores_horizon = true;
             self.plan(ctx);

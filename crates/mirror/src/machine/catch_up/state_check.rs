@@ -2,8 +2,7 @@
 //! retries withheld events, private kinds that were never returned, and rejected events. If a
 //! sample gets through, that part of the sync state is discarded.
 
-use zeolite_client::PRIVATE_KINDS;
-use zeolite_proto::Filter;
+use zeolite_proto::{Filter, Kind};
 
 use super::context::Context;
 use crate::machine::peer::ProbeResult;
@@ -98,7 +97,8 @@ impl StateCheck {
                 ctx.coverage.forget(Span::ALL);
             }
             // Older releases did not record unseen kinds, so assume that none were hidden.
-            Ok(_) => PRIVATE_KINDS.into_iter().for_each(|kind| ctx.coverage.record_seen(kind)),
+            Ok(_) => Kind::all_that(Kind::is_private_message)
+                .for_each(|kind| ctx.coverage.record_seen(kind)),
             // The private kinds are still unavailable, as expected, so discard the warning.
             Err(_) => _ = ctx.peer.client.take_trouble(),
         }

@@ -3,7 +3,7 @@
 //!
 //! If authentication fails, one more request tests whether the relay allows anonymous reads.
 
-use zeolite_client::{Client, Ending, List, PRIVATE_KINDS, Refusal, Requester};
+use zeolite_client::{Client, Ending, List, Refusal, Requester};
 use zeolite_proto::{Filter, Kind, Timestamp};
 
 use crate::machine::plan::scope::private_part;
@@ -89,7 +89,7 @@ impl AuthTrigger {
 /// Restricts a filter to public kinds (kind 1 if it has no `kinds`), to avoid requiring auth.
 fn public_part(filter: Filter) -> Filter {
     let kinds = filter.kinds.as_deref().unwrap_or(&[Kind(1)]).iter().copied();
-    let public: Box<[Kind]> = kinds.filter(|kind| !PRIVATE_KINDS.contains(kind)).collect();
+    let public: Box<[Kind]> = kinds.filter(|kind| !kind.may_be_private()).collect();
     if public.is_empty() { filter } else { Filter { kinds: Some(public), ..filter } }
 }
 

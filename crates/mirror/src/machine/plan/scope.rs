@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use zeolite_client::{ListLimits, PRIVATE_KINDS, is_rare};
+use zeolite_client::{ListLimits, is_rare};
 use zeolite_proto::{EventRef, Filter, Kind};
 
 use super::filter_people::FilterPeople;
@@ -204,10 +204,10 @@ pub(in crate::machine) fn is_gift_wraps(filter: &Filter) -> bool {
     filter.authors.is_none() && filter.kinds.as_deref() == Some(&[Kind::GIFT_WRAP])
 }
 
-/// The filter with only its private kinds; `None` if it has none.
+/// The filter with only its private message kinds; `None` if it has none.
 pub(in crate::machine) fn private_part(filter: &Filter) -> Option<Filter> {
     let kinds: Box<[Kind]> =
-        PRIVATE_KINDS.into_iter().filter(|kind| admits(filter, *kind)).collect();
+        Kind::all_that(Kind::is_private_message).filter(|kind| admits(filter, *kind)).collect();
     (!kinds.is_empty()).then(|| Filter { kinds: Some(kinds), ..filter.clone() })
 }
 

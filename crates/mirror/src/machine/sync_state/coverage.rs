@@ -20,7 +20,6 @@
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
-use zeolite_client::PRIVATE_KINDS;
 use zeolite_proto::{Kind, Timestamp};
 
 use super::digest::Digest;
@@ -188,7 +187,8 @@ impl Coverage {
     }
 
     pub(in crate::machine) fn track_unseen_kinds(&mut self) {
-        self.unshown_kinds.get_or_insert_with(|| PRIVATE_KINDS.map(|kind| kind.0).to_vec());
+        let messages = Kind::all_that(Kind::is_private_message).map(|kind| kind.0);
+        self.unshown_kinds.get_or_insert_with(|| messages.collect());
     }
 
     pub(in crate::machine) fn record_seen(&mut self, kind: Kind) {

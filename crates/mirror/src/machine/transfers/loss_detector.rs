@@ -3,7 +3,6 @@
 //! The evidence is a public event that the upstream had before this catch-up, and has now stored again. If it rejects
 //! or drops the event instead, the event was removed on purpose.
 
-use zeolite_client::PRIVATE_KINDS;
 use zeolite_proto::{Event, EventId};
 
 use crate::machine::recent_ids::RecentIds;
@@ -43,7 +42,7 @@ impl LossDetector {
 
     pub(super) fn on_served(&mut self, event: &Event) {
         let kind = event.kind();
-        if !PRIVATE_KINDS.contains(&kind) && !kind.is_author_only() && !kind.is_ephemeral() {
+        if !kind.may_be_private() && !kind.is_ephemeral() {
             self.served.insert(&event.id(), 0);
         }
     }

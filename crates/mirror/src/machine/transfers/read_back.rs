@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use zeolite_client::PRIVATE_KINDS;
 use zeolite_proto::{Event, EventId, Filter, Kind, KindClass};
 
 use crate::machine::peer::{DownloadEvent, Peer, ProbeResult};
@@ -64,7 +63,7 @@ impl ReadBack {
     /// Records whether a relay may legitimately not serve this event. Call it before uploading.
     pub(in crate::machine) fn classify(&mut self, event: &Event) {
         let kind = event.kind();
-        if PRIVATE_KINDS.contains(&kind) || kind.is_author_only() || kind.is_ephemeral() {
+        if kind.may_be_private() || kind.is_ephemeral() {
             self.mark_hidden(&event.id());
         } else if let Some(filter) = newer_versions_filter(event) {
             self.exemptions.insert(&event.id(), Exemption::Obsolete as u8);

@@ -1,7 +1,6 @@
 //! Describes the relay's policy in plain sentences for the web UI, without listing its members.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 
 use serde::Serialize;
 use zeolite_policy::{Policy, Retention, RetentionRule};
@@ -45,10 +44,10 @@ fn describe_write_rules(config: &Config, Policy { rules, moderation, .. }: &Poli
         (true, &format!("{who}{}.", auth_suffix(config))),
         (!rules.follows_of.is_empty(), "You become a member when certain members follow you."),
         (rules.accept_mentions, "Everyone may send replies, reactions and zaps to members."),
-        (!rules.kinds.is_empty(), &format!("Accepted: {}.", describe_kinds(&allowed))),
+        (!rules.kinds.is_empty(), &format!("Accepted: {}.", Kind::describe_all(&allowed))),
         (
             rules.kinds.is_empty() && !denied.is_empty(),
-            &format!("Refused: {}.", describe_kinds(&denied)),
+            &format!("Refused: {}.", Kind::describe_all(&denied)),
         ),
         (bits > 0, &format!("Events need {} of proof of work.", plural(bits.into(), "bit"))),
         (bits == 0 && rules.asks_for_work(), "Some kinds need proof of work."),
@@ -69,7 +68,7 @@ fn describe_read_rules(config: &Config) -> Vec<String> {
         (private.is_empty(), "This includes encrypted messages."),
         (
             !private.is_empty(),
-            &format!("Private events ({}): only {readers}.", describe_kinds(private)),
+            &format!("Private events ({}): only {readers}.", Kind::describe_all(private)),
         ),
     ])
 }
@@ -117,12 +116,12 @@ fn time_limit(rule: &RetentionRule) -> Option<u64> {
 fn retention_rule(rule: &RetentionRule) -> String {
     let is_for_some = !rule.authors.is_empty() || !rule.except_authors.is_empty();
     let which = applicable_lines([
-        (!rule.kinds.is_empty(), &format!(" of {}", describe_kinds(&rule.kinds))),
+        (!rule.kinds.is_empty(), &format!(" of {}", Kind::describe_all(&rule.kinds))),
         (rule.kinds.is_empty() && rule.age_s_max.is_some(), " other than profiles and lists"),
         (is_for_some, " by some authors"),
         (
             !rule.except_kinds.is_empty(),
-            &format!(", except {}", describe_kinds(&rule.except_kinds)),
+            &format!(", except {}", Kind::describe_all(&rule.except_kinds)),
         ),
     ]);
     let time = time_limit(rule).map_or_else(|| "no time limit".to_owned(), format_duration);
@@ -138,7 +137,7 @@ fn describe_fee(fee: &Fee) -> String {
         (_, Some(period_s)) => format!("{price} for {}.", format_duration(period_s)),
         (FeePurpose::Admission, _) => format!("{price} once."),
         _ if fee.kinds.is_empty() => format!("{price} for each event."),
-        _ => format!("{price} for each event of {}.", describe_kinds(&fee.kinds)),
+        _ => format!("{price} for each event of {}.", Kind::describe_all(&fee.kinds)),
     }
 }
 
@@ -149,12 +148,4 @@ fn applicable_lines<const N: usize>(lines: [(bool, &str); N]) -> Vec<String> {
 
 fn auth_suffix(config: &Config) -> &'static str {
     if config.auth.needs_login() { ", after logging in" } else { "" }
-}
-
-fn describe_kinds(kinds: impl IntoIterator<Item: Display>) -> String {
-    match &*kinds.into_iter().map(|kind| kind.to_string()).collect::<Vec<_>>() {
-        [] => "no kind".to_owned(),
-        [one] => format!("kind {one}"),
-        several => format!("kinds {}", several.join(", ")),
-    }
 }

@@ -6,7 +6,6 @@
 
 use std::iter::successors;
 
-use zeolite_client::PRIVATE_KINDS;
 use zeolite_proto::{Event, Filter, Kind, KindClass, Timestamp};
 
 use crate::machine::plan::span::Span;
@@ -99,7 +98,7 @@ fn has_only_lists(filter: &Filter) -> bool {
 /// The fallback for a filter that returned nothing: its public kinds, or `COMMON_KINDS`.
 pub(super) fn narrower(filter: &Filter) -> Filter {
     let Some(kinds) = &filter.kinds else { return filter.clone().kinds(COMMON_KINDS) };
-    let public = kinds.iter().filter(|kind| !PRIVATE_KINDS.contains(kind));
+    let public = kinds.iter().filter(|kind| !kind.may_be_private());
     let narrower = filter.clone().kinds(public.map(|kind| kind.0));
     if narrower.matches_nothing() { filter.clone() } else { narrower }
 }
