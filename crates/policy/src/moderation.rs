@@ -9,7 +9,7 @@ use std::str::FromStr;
 use serde::de::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use zeolite_proto::{EventId, PubKey};
+use zeolite_proto::{EventId, EventRef, Kind, PubKey};
 
 use crate::guests::Guests;
 use crate::network::Network;
@@ -83,6 +83,13 @@ pub struct Moderation {
 }
 
 impl Moderation {
+    /// Whether a ban covers the event. A banned author may still request to vanish.
+    pub fn bans(&self, event: EventRef<'_>) -> bool {
+        self.banned_events.contains_key(&event.id())
+            || self.is_repost_of_banned(event)
+            || (event.kind() != Kind::VANISH && self.banned_pubkeys.contains_key(&event.pubkey()))
+    }
+
     /// Whether a ban was lifted since `before`, or a kind was allowed.
     pub fn allows_more_than(&self, before: &Self) -> bool {
         fn has_extra_keys<K: Ord>(list: &Reasons<K>, other: &Reasons<K>) -> bool {

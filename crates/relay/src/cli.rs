@@ -27,6 +27,7 @@ pub mod data_dir {
         FilesCopy, REPAIR_ADVICE, advise, archive_versions, exempt, has_read_restrictions,
         is_damage, is_exposure, is_for_members, is_unfinished_copy, open, open_to_read,
         remember_access, remember_access_in_copy, sign_of_lost_events, store_options,
+        with_kept_app_data,
     };
 }
 

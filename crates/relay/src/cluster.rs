@@ -71,6 +71,7 @@ pub(crate) use self::requests::PATH;
 pub(crate) use self::setup::{Identity, check_servers};
 use self::setup::{NodeCheckpoint, ReplicatedLogs};
 use crate::config::Config;
+use crate::data_dir::access::app_data;
 use crate::data_dir::invitations::ledger::Change;
 use crate::data_dir::relay_key::RelayKey;
 use crate::data_dir::removals::RemovalLog;
@@ -102,6 +103,9 @@ pub(crate) struct Node {
     restrictions: ReadRestrictions,
     /// With `auth.make_public`, this node may copy events that other nodes keep private.
     makes_public: bool,
+    /// Without `auth.private_kinds`, this node keeps application data private if another one does.
+    adopts_app_data: bool,
+    has_new_private_kinds: CancellationToken,
     /// Set while the stream is paused at a message whose private events this node would expose.
     is_stream_blocked: AtomicBool,
     state: watch::Sender<NodeState>,
@@ -164,6 +168,8 @@ impl Node {
             peers,
             restrictions,
             makes_public: config.auth.make_public,
+            adopts_app_data: app_data::inherits_app_data(config),
+            has_new_private_kinds: core.has_new_private_kinds.clone(),
             is_stream_blocked: AtomicBool::new(false),
             stream: stream.map(|(servers, queue)| {
                 let name = address.authority();
@@ -263,7 +269,20 @@ impl Node {
     }
 
     fn exposure(&self, source: &ReadRestrictions) -> Option<Exposure> {
-        self.restrictions.exposure(source).filter(|_| !self.makes_public)
+        let exposure = self.restrictions.exposure(source).filter(|_| !self.makes_public);
+        exposure.or_else(|| {
+            self.restrictions.app_data_exposure(source).filter(|_| self.adopts_app_data)
+        })
+    }
+
+    /// If only application data would be exposed, records it as private, and has the store reopened.
+    fn adopt(&self, exposure: &Exposure) {
+        let Exposure::AppData(kinds) = exposure else { return };
+        app_data::keep_app_data_private(&self.store, kinds);
+        // If the record could not be written, reopening would change nothing.
+        if app_data::kept_app_data(&self.store).is_superset(kinds) {
+            self.has_new_private_kinds.cancel();
+        }
     }
 
     /// The stream may still hold messages that have no label with read restrictions. A public node
@@ -386,6 +405,7 @@ impl LocalNode for Node {
         let was_withheld = self.is_stream_blocked.swap(exposure.is_some(), Ordering::Relaxed);
         if let Some(exposure) = exposure.filter(|_| !was_withheld) {
             tracing::warn!("this node has stopped reading the stream: {exposure}");
+            self.adopt(&exposure);
         }
         is_cleared
     }

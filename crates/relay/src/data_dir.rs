@@ -15,6 +15,7 @@ use zeolite_store::{
     Admitter, Committer, DATA_FILE, Exempt, OpenError, Options, Store, create_private_file,
 };
 
+pub use self::access::app_data::with_kept_app_data;
 pub use self::access::{is_exposure, is_for_members, remember_access, remember_access_in_copy};
 pub use self::copy::FilesCopy;
 use self::crash_marker::CorruptStoreError;

@@ -87,7 +87,7 @@ pub(crate) use checks::recheck::PolicyVersion;
 pub(crate) use origin::{BackfillGuard, BatchOutcomes, Upstream, Verification};
 pub(crate) use stages::admit::driver::{VerifierOutput, run as run_admitter};
 pub(crate) use stages::admit::file_growth::FileGrowth;
-pub(crate) use stages::admit::{AdmitterInput, AdmitterStage, Removals, ReorderBuffer, is_banned};
+pub(crate) use stages::admit::{AdmitterInput, AdmitterStage, Removals, ReorderBuffer};
 pub(crate) use stages::commit::{CommitterInput, commit};
 pub(crate) use stages::intake::Ingest;
 pub(crate) use stages::plugin;

@@ -12,8 +12,9 @@ use zeolite_mirror::{HostShare, Settings};
 use crate::admin::{Announcer, Enforcer};
 use crate::cluster::{Identity, Node};
 use crate::config::Config;
-use crate::data_dir::access;
+use crate::data_dir::access::app_data::{kept_app_data_warning, with_kept_app_data};
 use crate::data_dir::relay_key::RelayKey;
+use crate::data_dir::{access, advise};
 use crate::http::accept::{Tls, accept, listen};
 use crate::http::metrics_port::{self, MetricsPort};
 use crate::http::tls::{Certificate, TlsTasks};
@@ -73,7 +74,7 @@ impl Relay {
     /// Reuses `store`, or opens the store if it is `None`. On error, a still-open store is put
     /// back.
     pub(crate) fn open(
-        mut config: Config,
+        config: Config,
         identity: Option<Identity>,
         listener: &std::net::TcpListener,
         metrics_port: &mut MetricsPort,
@@ -81,6 +82,11 @@ impl Relay {
         inherited: InheritedState,
         prepare_mirrors: impl FnOnce(&Core, Option<HostShare>) -> anyhow::Result<Vec<MirrorStatus>>,
     ) -> anyhow::Result<Self> {
+        if store.is_none() {
+            // An interrupted restore decides which store's private kinds apply.
+            zeolite_store::finish_swap(&config.db).map_err(advise)?;
+        }
+        let mut config = with_kept_app_data(&config, store.as_ref().map(|open| &open.0));
         let connections_max = reserve_descriptors(&mut config);
         config.auth.privileged_pubkeys.extend(identity.iter().map(|it| it.secret.pubkey()));
         let role = Role::Relay { connections_max };
@@ -176,6 +182,7 @@ fn save_and_report_access(core: &Core) {
     problems
         .set(Condition::AccessWidened, access::save_at_startup(config, core.store(), &moderation));
     problems.set(Condition::MessagesPublic, access::public_messages_warning(config));
+    problems.set(Condition::AppDataPrivate, kept_app_data_warning(config));
     let uploads = config.mirror.iter().filter_map(|mirror| mirrors::upload_warning(config, mirror));
     problems.set(Condition::PrivateEventsUploaded, uploads);
     let held = config.mirror.iter().filter_map(|mirror| mirrors::held_back_warning(config, mirror));

@@ -144,6 +144,8 @@ pub struct Core {
     stopping: CancellationToken,
     /// Cancelled when a thread panics, or the store must be opened again.
     pub failed: CancellationToken,
+    /// Cancelled when the store has gained private kinds, which take effect once it is opened again.
+    pub(crate) has_new_private_kinds: CancellationToken,
 }
 
 impl Core {
@@ -155,6 +157,7 @@ impl Core {
     pub fn start(config: &Config, role: Role) -> anyhow::Result<Self> {
         outside_runtime(|| {
             probe_plugin(&config.policy)?;
+            let config = &data_dir::with_kept_app_data(config, None);
             let core = Self::open(config, role, None, InheritedState::default())?;
             access::remember_access(config, core.store())?;
             core.start_jobs();
@@ -203,6 +206,7 @@ impl Core {
             serving: CancellationToken::new(),
             stopping,
             failed,
+            has_new_private_kinds: CancellationToken::new(),
         };
         core.spawn(timer);
         core.spawn(problem_watch);

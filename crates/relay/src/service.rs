@@ -45,7 +45,7 @@ use self::start_lock::StartLock;
 use self::temporary::{Lifetime, Temporary};
 use crate::config::{Config, Resolved};
 use crate::data_dir::crash_marker::CrashMarker;
-use crate::data_dir::{access, store_options};
+use crate::data_dir::{access, store_options, with_kept_app_data};
 use crate::http::accept::{Tls, listen};
 use crate::http::metrics_port::MetricsPort;
 use crate::http::tls::TlsTasks;
@@ -135,6 +135,8 @@ enum Input {
     Command(ControlClient, anyhow::Result<Request>),
     /// A thread has panicked, or the store must be opened again.
     Failure,
+    /// This node has adopted private kinds from its cluster.
+    NewPrivateKinds,
 }
 
 impl<'a> Service<'a> {
@@ -307,6 +309,7 @@ impl<'a> Service<'a> {
                     biased;
                     () = self.stop.cancelled() => Input::Stop,
                     () = relay.core.failed.cancelled() => Input::Failure,
+                    () = relay.core.has_new_private_kinds.cancelled() => Input::NewPrivateKinds,
                     _ = self.hangups.recv() => Input::Hangup,
                     (caller, request) = self.commands.next(self.control.as_ref()) => {
                         Input::Command(caller, request)
@@ -334,6 +337,13 @@ impl<'a> Service<'a> {
                     self.relay = None;
                     let relay = self.reopen(None)?;
                     self.resume(relay, Vec::new());
+                }
+                Input::NewPrivateKinds => {
+                    self.mirrors.stop();
+                    let (connections, store, _) = self.suspend()?;
+                    drop(store);
+                    let relay = self.reopen(None)?;
+                    self.resume(relay, connections);
                 }
                 Input::Hangup if self.lifetime == Lifetime::Temporary => self.stop.cancel(),
                 Input::Hangup => _ = self.run_and_log("reload", Self::reload),
@@ -440,7 +450,8 @@ impl<'a> Service<'a> {
         check_store_file(&config.db)?;
         // Check the log file last, because doing so creates it.
         Log::check(config)?;
-        let keeps_store = store_options(config) == store_options(old);
+        let in_force = with_kept_app_data(config, Some(running.core.store()));
+        let keeps_store = store_options(&in_force) == store_options(running.core.config());
 
         if !keeps_store {
             // Stop the mirrors before suspending, so that clients don't wait for them.

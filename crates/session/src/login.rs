@@ -27,15 +27,14 @@ settings! { pub struct LoginTerms {
     /// Allow only authenticated members to read. Requires policy.authors_only.
     members_only: bool = false, switch();
     /// Confirm that a store which was limited to members, or had more private kinds, may be served
-    /// without that restriction. Only needed once. While it is set, mirrors also publish what their
-    /// upstreams serve only after authentication.
+    /// without that restriction. Only needed once.
     make_public: bool = false, switch();
     /// Send the authentication challenge as soon as a client connects, rather than when it is first
     /// needed.
     prompted: bool = false, switch();
     /// Event kinds that only their authors and recipients may read, after authenticating: by default
-    /// direct messages, gift wraps, application data and drafts. An empty list makes every kind
-    /// public.
+    /// direct messages, gift wraps and drafts. If it is not set, a store that has kept application
+    /// data (kinds 78 and 30078) private goes on doing so. An empty list makes every kind public.
     private_kinds: BTreeSet<Kind> = default_private_kinds(), list(kind());
     /// Public keys that may read everything, such as the keys of your own mirrors.
     privileged_pubkeys: BTreeSet<PubKey>, list(pubkey());
@@ -63,11 +62,14 @@ settings! { pub struct LoginTerms {
         members: Option<MemberCheck> = None;
         /// Whether people can join by an invitation (NIP-43).
         has_invitations: bool = false;
+        /// Whether `private_kinds` applies as it is, even if it equals the default. Otherwise the
+        /// store may add application data to it.
+        has_explicit_private_kinds: bool = false;
     }
 } }
 
 fn default_private_kinds() -> Vec<i64> {
-    Kind::all_that(Kind::may_be_private).map(|kind| i64::from(kind.0)).collect()
+    Kind::all_that(Kind::is_private_by_default).map(|kind| i64::from(kind.0)).collect()
 }
 
 /// A callback that checks whether a key is currently a member. Compared by pointer identity.
@@ -195,6 +197,13 @@ impl Logins {
         };
         if needs_no_login {
             return Ok(());
+        }
+        // An app that could not load its private data would overwrite it with defaults (NIP-78).
+        if self.viewer.is_anonymous()
+            && self.viewer.private_kinds().cover(event.kind())
+            && event.kind().is_app_data()
+        {
+            return Err(auth_required("application data is private here; log in to store it"));
         }
         let is_for_members = self.terms.members_only
             && !event.kind().is_gift_wrap()

@@ -72,7 +72,7 @@ use zeolite_proto::{EventId, EventRef, Kind, Seq};
 pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk, VersionKeeper};
 pub use self::deletion::{Tombstone, removes};
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError, WriterError};
-pub use self::maintenance::access::private_kinds_of;
+pub use self::maintenance::access::{access_note_of, private_kinds_of};
 pub use self::maintenance::check::pages::{DamagedPage, check_pages};
 pub use self::maintenance::check::pages_and_entries::{StoreCheck, check_store};
 pub use self::maintenance::check::{CheckProgress, CheckReport, CheckStep, Problem};

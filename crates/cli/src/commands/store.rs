@@ -61,6 +61,7 @@ pub(crate) fn open_to_write(config: &Config, advice: &str) -> anyhow::Result<(St
     let log = tracing_subscriber::fmt().with_writer(io::stderr).with_ansi(false);
     let log = log.without_time().with_level(false).with_target(false).finish();
     let open = || {
+        let config = &data_dir::with_kept_app_data(config, None);
         let (store, admitter, committer) =
             data_dir::open(&config.db, data_dir::store_options(config))?;
         data_dir::remember_access(config, &store)?;

@@ -1,6 +1,6 @@
 //! A node with weaker privacy settings must not expose the other nodes' private events.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use zeolite_testkit::{Factory, eventually, now};
 
 use super::Cluster;
@@ -8,6 +8,7 @@ use super::nats::Nats;
 
 const MEMBERS_ONLY: &str = "--set auth.members_only=true --set policy.authors_only=true";
 const PRIVATE_NOTES: &str = "--set auth.private_kinds=1,4,1059,21059";
+const PRIVATE_APP_DATA: &str = "--set auth.private_kinds=4,78,1059,1234,21059,30078,31234";
 
 impl Cluster {
     fn start_empty(&mut self, node: usize, flags: &str) {
@@ -24,7 +25,15 @@ impl Cluster {
 
     /// Imports a note on node 0, and waits until it reaches node 1.
     fn import_note(&self) -> [Value; 1] {
-        let notes = [Factory::new(1).note(0, now(), "among us")];
+        self.import_one(Factory::new(1).note(0, now(), "among us"))
+    }
+
+    fn import_app_data(&self) -> [Value; 1] {
+        self.import_one(Factory::new(1).draft(0).kind(30_078).at(now()).build())
+    }
+
+    fn import_one(&self, event: Value) -> [Value; 1] {
+        let notes = [event];
         self.dir.write_lines("notes", &notes);
         self.run(0, "import notes");
         self.await_events(1, &notes);
@@ -131,4 +140,45 @@ fn nodes_that_differ_only_about_application_data_stay_healthy_and_replicate() {
     let notes = cluster.import_note();
     cluster.await_events(2, &notes);
     (0..3).for_each(|node| cluster.await_health(node, "ok"));
+}
+
+#[test]
+fn empty_node_adopts_private_app_data_before_it_copies_anything() {
+    let nats = Nats::started();
+    for nats in [None, nats.as_ref()] {
+        let mut cluster = started_with(nats, PRIVATE_APP_DATA);
+        let events = cluster.import_app_data();
+        // Without the setting, the stores go on keeping it private.
+        (0..2).for_each(|node| cluster.restart(node, ""));
+        cluster.start_empty(2, "");
+        eventually("the node has copied the event", || {
+            let is_copied = !cluster.ids(2).is_empty();
+            assert!(cluster[2].client().query("all", &json!({})).is_empty());
+            is_copied
+        });
+        cluster.await_events(2, &events);
+        (0..3).for_each(|node| cluster.await_health(node, "ok"));
+        assert!(cluster.run(2, "status").contains("application data (kinds 78, 30078) stays"));
+    }
+}
+
+#[test]
+fn empty_node_adopts_private_app_data_from_the_stream_while_the_others_are_down() {
+    let Some(nats) = Nats::started() else { return };
+    let mut cluster = started_with(Some(&nats), PRIVATE_APP_DATA);
+    let events = cluster.import_app_data();
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.start_empty(2, "");
+    cluster.await_events(2, &events);
+    assert!(cluster[2].client().query("all", &json!({})).is_empty());
+}
+
+#[test]
+fn node_that_has_opted_out_serves_app_data_that_the_others_keep_private() {
+    let mut cluster = started_with(None, PRIVATE_APP_DATA);
+    let events = cluster.import_app_data();
+    cluster.start_empty(2, "--set auth.private_kinds=4,1059,1234,21059,31234");
+    cluster.await_events(2, &events);
+    cluster.await_health(2, "ok");
+    assert_eq!(cluster[2].client().query("all", &json!({})), events);
 }

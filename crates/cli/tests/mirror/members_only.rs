@@ -123,16 +123,7 @@ fn collector_copies_members_only_posts_only_once_its_relay_is_private() {
 }
 
 #[test]
-fn two_way_mirror_copies_members_only_posts_only_while_make_public_is_set() {
-    check_two_way_mirror_republishes_only_with("auth.make_public");
-}
-
-#[test]
 fn two_way_mirror_copies_members_only_posts_only_while_republish_is_set() {
-    check_two_way_mirror_republishes_only_with("auth.republish");
-}
-
-fn check_two_way_mirror_republishes_only_with(setting: &str) {
     let mut fixture = Fixture::new();
     let table = table(&fixture.private_relay.url, "dir = 'both'");
     let relay = fixture.serve(&table);
@@ -145,7 +136,9 @@ fn check_two_way_mirror_republishes_only_with(setting: &str) {
         !member.query("own", &json!({"ids": [own["id"]]})).is_empty()
     });
 
-    fixture.reload(&format!("{setting} = true\n{table}"));
+    fixture.reload(&format!("auth.make_public = true\n{table}"));
+    fixture.check_only_messages_arrive();
+    fixture.reload(&format!("auth.republish = true\n{table}"));
     fixture.store.await_events(&posts);
     fixture.reload(&table);
     fixture.check_only_messages_arrive();

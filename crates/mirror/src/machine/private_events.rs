@@ -32,7 +32,9 @@ impl HeldKinds {
     pub(super) fn contain(&self, kind: Kind) -> bool {
         match self {
             Self::None => false,
-            Self::Confidential => kind.is_confidential() || kind.is_gift_wrap(),
+            Self::Confidential => {
+                (kind.is_confidential() && !kind.is_app_data()) || kind.is_gift_wrap()
+            }
             Self::Listed(kinds) => kinds.contains(&kind),
         }
     }

@@ -166,11 +166,15 @@ impl PeerNode {
 
     /// Fails, and stops mirroring the peer, if its read restrictions are stricter than ours.
     fn check_access(&self, node: &Node, response: &StatusResponse) -> anyhow::Result<()> {
-        let source =
-            ReadRestrictions::of_peer(response.is_members_only, response.private_kinds.clone());
+        let source = ReadRestrictions::of_peer(
+            response.is_members_only,
+            response.private_kinds.clone(),
+            response.private_app_data.clone(),
+        );
         if let Some(exposure) = node.exposure(&source) {
             *self.access.lock() = PeerAccess::MoreRestricted(exposure.clone());
             node.state.send_modify(|state| state.set_followed(self.index, false));
+            node.adopt(&exposure);
             bail!("{exposure}");
         }
         let is_complete = response.status.is_complete;

@@ -83,6 +83,8 @@ pub(super) struct StatusResponse {
     pub(super) can_sign: bool,
     pub(super) is_members_only: bool,
     pub(super) private_kinds: BTreeSet<u16>,
+    #[serde(default = "super::read_restrictions::all_app_data")]
+    pub(super) private_app_data: BTreeSet<u16>,
     /// How far the node has read the NATS stream.
     pub(super) position: Option<StreamPosition>,
     /// The end and the digest of the node's removal log.
@@ -181,6 +183,7 @@ impl Node {
                     can_sign: self.may_sign() && self.relay_key.get().is_some(),
                     is_members_only: self.restrictions.members_only,
                     private_kinds: self.restrictions.private_kinds.clone(),
+                    private_app_data: self.restrictions.app_data.clone(),
                     position,
                     removals: (self.removals.file.end(), self.removals.digest()),
                 })

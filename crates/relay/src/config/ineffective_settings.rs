@@ -47,8 +47,8 @@ pub(super) fn warnings(resolved: &Resolved) -> Vec<String> {
     let has_key = resolved.config.mirror.iter().any(|mirror| mirror.auth_key_file.is_some());
     if resolved.config.auth.make_public && !resolved.config.auth.members_only && has_key {
         warnings.push(format!(
-            "{}: while auth.make_public is set, a mistake in auth.private_kinds would publish direct \
-             messages; to keep republishing an upstream, replace it with auth.republish = true",
+            "{}: auth.make_public does not let mirrors publish what their keys can read; to republish \
+             an upstream, replace it with auth.republish = true",
             resolved.source(&["auth.make_public"])
         ));
     }

@@ -9,6 +9,7 @@
 //! `data.mdb` also records the private kinds that it was last opened with, even in older releases.
 //! We assume that a relay served it with those, and save them if it is opened with different ones.
 
+pub(crate) mod app_data;
 mod served_kinds;
 
 use std::collections::BTreeSet;
@@ -33,8 +34,7 @@ pub(super) const FILE: &str = "access.json";
 const KEEP_PRIVATE_ADVICE: &str = "restore its configuration, or set auth.members_only = true and \
                             policy.authors_only = true, as `init private` does";
 
-const MAKE_PUBLIC_ADVICE: &str = "start or reload it once with auth.make_public = true. While that \
-    is set, mirrors with an auth_key_file also publish their upstreams' members-only events";
+const MAKE_PUBLIC_ADVICE: &str = "start or reload it once with auth.make_public = true";
 
 /// The access restrictions that a configuration adds to the defaults.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,15 +69,23 @@ impl Restrictions {
     };
 
     fn of(config: &Config) -> Self {
-        let added_kinds = &config.auth.private_kinds - &LoginTerms::default().private_kinds;
+        let added_kinds = config.auth.private_kinds.iter().filter(|kind| !kind.may_be_private());
         let follows_can_read = config.auth.members_only && !config.policy.follows_of.is_empty();
         Self {
             members_only: config.auth.members_only,
             authors_only: config.policy.authors_only,
-            private_kinds: kind_numbers(&added_kinds),
+            private_kinds: kind_numbers(added_kinds),
             follow_steps: if follows_can_read { config.policy.follow_steps } else { 0 },
             ..Self::default()
         }
+    }
+
+    fn was_served(&self) -> bool {
+        self.served_kinds.as_ref().is_some_and(|served| !served.is_empty())
+    }
+
+    fn recorded_kinds(&self) -> impl Iterator<Item = Kind> {
+        self.private_kinds.iter().chain(self.served_kinds.iter().flatten()).copied().map(Kind)
     }
 
     fn is_empty(&self) -> bool {
@@ -131,7 +139,11 @@ impl Restrictions {
     /// Records that a store was last opened with the private kinds `former`.
     fn with_former_kinds(saved: Option<Self>, former: &[Kind]) -> Self {
         let mut saved = saved.unwrap_or(Self { has_only_kinds: true, ..Self::default() });
-        saved.served_kinds.get_or_insert_with(|| kind_numbers(former));
+        if saved.served_kinds.get_or_insert_with(|| kind_numbers(former)).is_empty() {
+            // A store that was never served may be a copy of a relay's private application data.
+            let app_data = former.iter().filter(|kind| kind.is_app_data());
+            saved.private_kinds.extend(kind_numbers(app_data));
+        }
         saved
     }
 
@@ -231,7 +243,7 @@ pub(super) fn check_readers(config: &Config, store: &Store) -> anyhow::Result<()
     }
     // During a reload, the store's options hold the running relay's private kinds.
     let mut private = kind_numbers(&store.options().private_kinds);
-    private.extend(saved.private_kinds.iter().chain(saved.served_kinds.iter().flatten()));
+    private.extend(saved.recorded_kinds().map(|kind| kind.0));
     let mut exposed = exposed_kinds(config, &private, store)?;
     if !adds_private_kinds(config, &saved) {
         exposed.retain(|kind| !Kind(*kind).is_author_only());
@@ -253,9 +265,9 @@ pub(super) fn check_readers(config: &Config, store: &Store) -> anyhow::Result<()
     Ok(())
 }
 
-/// Whether `config` lists a private kind that is new to the store. If it does, any kind that it
-/// lacks was probably forgotten. If not, the operator has opted out of private application data or
-/// drafts, which needs no confirmation because some apps use those kinds publicly.
+/// Whether `config` lists a private kind, other than application data, that is new to the store. If
+/// it does, any kind that it lacks was probably forgotten. If not, the operator has opted out of private
+/// application data or drafts, which needs no confirmation because some apps use those kinds publicly.
 fn adds_private_kinds(config: &Config, saved: &Restrictions) -> bool {
     let was_served = |kind| saved.served_kinds.as_ref().is_some_and(|served| served.contains(kind));
     !Restrictions::of(config).private_kinds.iter().all(was_served)
@@ -274,7 +286,7 @@ fn exposed_kinds(
     }
     let dropped = private - &kind_numbers(configured);
     // The default list suggests a lost configuration file, so protect even kinds with no events.
-    if *configured == LoginTerms::default().private_kinds {
+    if app_data::has_default_kinds(config) {
         return Ok(dropped);
     }
     let mut exposed = BTreeSet::new();
@@ -399,11 +411,19 @@ pub fn remember_access(config: &Config, store: &Store) -> anyhow::Result<()> {
 
 /// Records that a mirror is about to store another relay's members-only events.
 pub(crate) fn make_members_only(store: &Store) {
+    update(store, |saved| {
+        saved.members_only = true;
+        saved.has_only_kinds = false;
+    });
+}
+
+fn update(store: &Store, change: impl FnOnce(&mut Restrictions)) {
     // The mirrors of one process would otherwise write the same temporary file.
     static WRITING: Mutex<()> = Mutex::new(());
     let _guard = WRITING.lock();
-    let saved = Restrictions::read(store).ok().flatten().unwrap_or_default();
-    Restrictions { members_only: true, has_only_kinds: false, ..saved }.write(store);
+    let mut saved = Restrictions::read(store).ok().flatten().unwrap_or_default();
+    change(&mut saved);
+    saved.write(store);
 }
 
 /// Saves the previous private kinds, if opening the store has just overwritten them.
@@ -454,8 +474,7 @@ pub(crate) fn remember_authors_only(dir: &Path) -> anyhow::Result<()> {
 /// The kinds that a relay's mirrors may download while authenticated. `None` allows every kind.
 pub(crate) fn authenticated_kinds(config: &Config) -> Option<BTreeSet<Kind>> {
     let auth = &config.auth;
-    let republishes = auth.republish || auth.make_public;
-    (!auth.members_only && !republishes).then(|| auth.private_kinds.clone())
+    (!auth.members_only && !auth.republish).then(|| auth.private_kinds.clone())
 }
 
 /// Like [`authenticated_kinds`], for a standalone mirror. Its store is public if a relay last
@@ -470,17 +489,16 @@ pub(crate) fn standalone_authenticated_kinds(
     if saved.members_only {
         return None;
     }
-    match saved.served_kinds.filter(|served| !served.is_empty()) {
-        Some(served) => Some(served.union(&saved.private_kinds).copied().map(Kind).collect()),
-        None => (!config.relay.urls.is_empty()).then_some(configured),
+    if saved.was_served() {
+        return Some(saved.recorded_kinds().collect());
     }
+    (!config.relay.urls.is_empty()).then_some(configured)
 }
 
 /// The kinds that the store is recorded to keep private. `None` if all of it may be private.
 pub(crate) fn recorded_private_kinds(store: &Store) -> Option<BTreeSet<Kind>> {
     let saved = Restrictions::read(store).ok()?.unwrap_or_default();
-    let kinds = saved.private_kinds.iter().chain(saved.served_kinds.iter().flatten());
-    (!saved.members_only).then(|| kinds.copied().map(Kind).collect())
+    (!saved.members_only).then(|| saved.recorded_kinds().collect())
 }
 
 /// Whether the store, or the one that it is a copy of, is for members only.

@@ -15,7 +15,7 @@ use zeolite_reconcile::SortedSet;
 use zeolite_store::{ReadError, Store, count};
 
 use crate::config::Config;
-use crate::data_dir::access;
+use crate::data_dir::{access, with_kept_app_data};
 use crate::system::clock;
 
 /// The events of a store that one mirror may send to its upstream.
@@ -39,6 +39,7 @@ impl UploadView {
 
     /// For `zeolite-mirror`, which may have been given the store without the relay's configuration.
     pub fn standalone(config: &Config, store: &Store, mirror: &Settings) -> Self {
+        let config = &with_kept_app_data(config, Some(store));
         let recorded = access::recorded_private_kinds(store);
         Self::new(mirror, recorded.and_then(|kinds| public_viewer(config, kinds)))
     }

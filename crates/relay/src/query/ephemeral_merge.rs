@@ -15,7 +15,6 @@ use zeolite_proto::{Event, EventRef, Filter, Seq, Timestamp, Viewer};
 use zeolite_store::{ReadError, Scan, ScanOptions, ScanState, SliceBudget, Store};
 
 use crate::data_dir::policy::PolicyState;
-use crate::ingest::is_banned;
 use crate::live::ephemeral_cache::{CachedEvent, EphemeralCache, ResultOrder};
 use crate::live::subscription::Subscription;
 
@@ -172,7 +171,7 @@ impl MergedScan {
             && self.limits.filters.iter().any(|filter| filter.matches(view))
             && self.viewer.may_read(view)
             && !has_expired(view, now)
-            && !is_banned(&cached.event, &self.source.policy.current().moderation)
+            && !self.source.policy.current().moderation.bans(cached.event.view())
             && self.source.store.snapshot()?.tombstone_against(view)?.is_none())
     }
 }

@@ -196,10 +196,9 @@ fn private_events_are_seen_by_their_authors_and_recipients_only() {
         (DRAFT, &[], Visibility::Nothing),
         (DRAFT, &[THIRD_PARTY], Visibility::Nothing),
         (DRAFT, &[AUTHOR], Visibility::AllButUnfilteredSet),
-        (78, &[], Visibility::Nothing),
+        (78, &[], Visibility::All),
         (1_234, &[RECIPIENT], Visibility::Nothing),
-        (30_078, &[RECIPIENT], Visibility::Nothing),
-        (30_078, &[AUTHOR], Visibility::AllButUnfilteredSet),
+        (30_078, &[], Visibility::All),
         (31_234, &[THIRD_PARTY], Visibility::Nothing),
         (1, &[], Visibility::All),
     ] {

@@ -38,7 +38,7 @@ fn web_ui_describes_the_access_and_retention_rules() {
             &[
                 "Everyone.",
                 "No time limit.",
-                "(kinds 4, 78, 1059, 1234, 21059, 30078, 31234): only their authors",
+                "(kinds 4, 1059, 1234, 21059, 31234): only their authors",
             ][..],
         ),
         ("policy.authors_only = true\nauth.required = true", &["Members, after logging in."]),

@@ -20,6 +20,13 @@ pub fn private_kinds_of(dir: &Path) -> Result<Option<Vec<Kind>>, OpenError> {
     Ok(tables.meta.get(&txn, meta::PRIVATE_KINDS.as_bytes())?.and_then(meta::decode_kinds))
 }
 
+/// Like [`private_kinds_of`], for the [access note](Store::access_note).
+pub fn access_note_of(dir: &Path) -> Result<Option<Vec<u8>>, OpenError> {
+    let (env, tables) = open_readable(dir)?;
+    let txn = env.read_txn()?;
+    Ok(tables.meta.get(&txn, ACCESS_META_KEY.as_bytes())?.map(<[u8]>::to_vec))
+}
+
 impl Store {
     /// Returns the bytes last saved with [`Self::set_access_note`]. Backups include them.
     pub fn access_note(&self) -> Result<Option<Vec<u8>>, ReadError> {

@@ -16,7 +16,7 @@ use std::time::Instant;
 use crossbeam_channel::{Receiver, Sender, TryRecvError, bounded, never};
 use tokio::sync::broadcast;
 use zeolite_mirror::RecentIds;
-use zeolite_policy::{Moderation, Policy, has_own_key};
+use zeolite_policy::{Policy, has_own_key};
 use zeolite_proto::{Event, Kind, Outcome, Reason, Timestamp, Verified};
 use zeolite_store::{
     Admitted, Admitter, Backlog, BacklogStep, PendingBatch, Removal, RemovalStep, WriteError,
@@ -170,7 +170,7 @@ impl AdmitterStage {
             VerifyOutcome::Duplicate { deletions } => return EventState::Duplicate { deletions },
             VerifyOutcome::Valid(event) => event,
         };
-        if is_banned(&event, &policy.moderation) {
+        if policy.moderation.bans(event.view()) {
             return EventState::Decided(Outcome::Blocked(Reason::blocked("banned here")));
         }
         if let Err(reason) = recheck(origin, event.view(), policy, &self.verifiers.store) {
@@ -426,14 +426,6 @@ fn log_write_error(error: &WriteError, what: &str) {
     if !matches!(error, WriteError::Stopped(_)) {
         tracing::error!(%error, "{what}");
     }
-}
-
-/// Whether a ban covers the event. A banned author may still request to vanish.
-pub(crate) fn is_banned(event: &Event, moderation: &Moderation) -> bool {
-    let view = event.view();
-    moderation.banned_events.contains_key(&view.id())
-        || moderation.is_repost_of_banned(view)
-        || (view.kind() != Kind::VANISH && moderation.banned_pubkeys.contains_key(&view.pubkey()))
 }
 
 /// Puts verified batches back in queue order. The ingest queue limits how many can wait here.

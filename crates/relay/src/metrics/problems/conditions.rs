@@ -150,8 +150,11 @@ conditions! {
     /// The configuration is more open than the store has been, which may be a mistake.
     AccessWidened: Warning = "access_widened",
         "Restore the restriction and reload. If the change is intended, reload once with \
-         `auth.make_public = true`, and then remove that setting. Comment out any `auth_key_file` \
-         and `auth_at` while it is set, or that mirror will publish members-only events.";
+         `auth.make_public = true`, and then remove that setting.";
+    /// Application data is private only because the store has kept it private, and many apps cannot load it.
+    AppDataPrivate: Warning = "app_data_private",
+        "Set `auth.private_kinds` and reload. Leave kinds 78 and 30078 out to serve them to \
+         everyone, or list them to keep them private.";
     /// `auth.private_kinds` leaves direct messages readable by everyone.
     MessagesPublic: Warning = "messages_public",
         "Add the default kinds to `auth.private_kinds` or remove the setting, and reload.";

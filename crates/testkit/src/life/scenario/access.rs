@@ -17,20 +17,25 @@ pub(super) const CHECKS: [fn(&mut Scenario); 3] = [
 ];
 
 impl Scenario {
-    /// Only the author may read application data and drafts, even if they mention someone.
+    /// Only the author may read drafts, even if they mention someone. Any reader gets application data.
     fn user_stores_app_data(&mut self) {
         self.log_step("a user stores application data and drafts");
         let (author, now) = (self.writer(), self.now());
         let tags = json!([["d", "settings"], self.people.mention(NON_MEMBER)]);
-        let events = [78, 1234, 30_078, 31_234]
+        let events = [1234, 31_234, 78, 30_078]
             .map(|kind| self.people.write(author, kind, now, tags.clone(), "secret"));
         self.publish(&events);
-        self.private_events.extend(events);
+        self.private_events.extend(&events[..2]);
         self.check_privacy();
         let ids = events.map(|number| self.people.events[number].id.clone());
         let found = self.query(Some(author), &json!({"ids": ids})).map(|found| found.len());
         if found != Ok(events.len()) {
             let what = format!("the author asks for its application data, and gets {found:?}");
+            self.record_violation(Guarantee::Unattended, what);
+        }
+        let found = self.query(None, &json!({"ids": ids[2..]})).map(|found| found.len());
+        if self.plan.purpose != Purpose::Private && found != Ok(2) {
+            let what = format!("an app loads its data without logging in, and gets {found:?}");
             self.record_violation(Guarantee::Unattended, what);
         }
     }

@@ -50,7 +50,7 @@ impl Scenario {
     }
 
     pub(super) fn operator_misconfigures(&mut self) {
-        let lists: [&[u16]; 4] = [&[78, 30_078], &[4], &[1059, 21_059], &[4, 30_078]];
+        let lists: [&[u16]; 4] = [&[30_024, 30_403], &[4], &[1059, 21_059], &[4, 30_024]];
         let mut config_mistakes = vec![
             ConfigMistake::ReplacesPrivateKinds(self.pick(&lists)),
             ConfigMistake::DropsAddedKind,
@@ -124,7 +124,7 @@ impl ConfigMistake {
 }
 
 fn default_kinds_and(added: &[u16]) -> Value {
-    json!([&[4, 78, 1059, 1234, 21_059, 30_078, 31_234][..], added].concat())
+    json!([&[4, 1059, 1234, 21_059, 31_234][..], added].concat())
 }
 
 /// Extracts the list from an error message that suggests `auth.private_kinds = [..]`.
