@@ -7,7 +7,7 @@ pub fn req(sub: &str, filters: &[Filter]) -> String {
     format!(r#"["REQ","{sub}"{filters}]"#)
 }
 
-pub(crate) fn close(sub: &str) -> String {
+pub fn close(sub: &str) -> String {
     format!(r#"["CLOSE","{sub}"]"#)
 }
 

@@ -24,10 +24,10 @@ pub mod data_dir {
     pub use crate::data_dir::policy::PolicyState;
     pub use crate::data_dir::secret_key::SecretKey;
     pub use crate::data_dir::{
-        FilesCopy, REPAIR_ADVICE, advise, archive_versions, exempt, has_read_restrictions,
-        is_damage, is_exposure, is_for_members, is_unfinished_copy, open, open_to_read,
-        remember_access, remember_access_in_copy, sign_of_lost_events, store_options,
-        with_kept_app_data,
+        FilesCopy, REPAIR_ADVICE, advise, archive_versions, check_served_rules, exempt,
+        has_read_restrictions, is_damage, is_exposure, is_for_members, is_unfinished_copy,
+        keeps_protected, open, open_to_read, private_kinds_in_force, remember_access,
+        remember_access_in_copy, sign_of_lost_events, store_options, with_kept_app_data,
     };
 }
 

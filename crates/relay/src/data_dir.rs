@@ -15,8 +15,11 @@ use zeolite_store::{
     Admitter, Committer, DATA_FILE, Exempt, OpenError, Options, Store, create_private_file,
 };
 
-pub use self::access::app_data::with_kept_app_data;
-pub use self::access::{is_exposure, is_for_members, remember_access, remember_access_in_copy};
+pub use self::access::app_data::{private_kinds_in_force, with_kept_app_data};
+pub use self::access::{
+    check_served_rules, is_exposure, is_for_members, keeps_protected, remember_access,
+    remember_access_in_copy,
+};
 pub use self::copy::FilesCopy;
 use self::crash_marker::CorruptStoreError;
 use self::entries::Class;

@@ -4,8 +4,9 @@
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use zeolite_mirror::{Progress, Settings, Target};
-use zeolite_relay::cli::data_dir::{has_read_restrictions, is_for_members};
+use zeolite_relay::cli::data_dir::{check_served_rules, has_read_restrictions, is_for_members};
 use zeolite_relay::cli::service::{JobRequest, StoreLoan, UploadView};
+use zeolite_relay::config::Config;
 use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, size_limit_warning};
 use zeolite_relay::server::{Core, Role};
 
@@ -69,7 +70,12 @@ impl RunContext<'_> {
         mirrors: Vec<Settings>,
         loan: Option<StoreLoan>,
     ) -> anyhow::Result<FinishedRun> {
-        let config = &self.resolved.config;
+        let tables = self.resolved.config.mirror.iter().chain(&self.cli.mirror);
+        let config = &Config { mirror: tables.cloned().collect(), ..self.resolved.config.clone() };
+        // `zeolitectl mirror` has the relay's current configuration, which may have dropped a rule.
+        if !self.cli.is_relay_command || self.resolved.file().is_none() {
+            check_served_rules(config, &mirrors)?;
+        }
         let core = Core::start(config, Role::Mirror)
             .map_err(|error| in_use(error, STORE_LOCKED_MESSAGE))?;
         if !config.auth.members_only && is_for_members(core.store())? {

@@ -114,7 +114,7 @@ fn copies_of_a_released_store_keep_app_data_private_even_without_access_json() {
 #[test]
 fn unauthenticated_app_data_is_rejected_only_where_it_is_private() {
     let dir = test_dir();
-    let relay = dir.serve("db --set auth.private_kinds=4,1234,30078,31234");
+    let relay = dir.serve("db --set auth.private_kinds=4,1059,1234,30078,31234");
     for event in events() {
         let (accepted, reason) = relay.client().try_publish(&event).expect("an answer");
         let is_private_app_data = event["kind"] == 30_078;

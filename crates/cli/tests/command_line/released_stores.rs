@@ -273,6 +273,8 @@ fn check_sync_state(name: &str) {
     let dir = unpack(name);
     dir.ok("import exported.ndjson --protected --db upstream");
     let upstream = dir.serve("upstream");
+    // The sync state is for the default rules, which this sign of a size limit would rule out.
+    fs::remove_file(dir.path("store/eviction.json")).expect("it is there");
     let skips_history = |db: &str| {
         let line = format!("--from {} --db {db} --once --mode req --json", upstream.url);
         let ran = CommandOutput::of(&mut dir.command_of(MIRROR, &line));

@@ -29,6 +29,8 @@ pub(crate) struct Behaviour {
     pub(crate) refuse: Option<fn(&Value) -> Option<&'static str>>,
     /// Requires NIP-42 authentication if set.
     pub(crate) policy: Option<AuthPolicy>,
+    /// With `policy`, serves unauthenticated clients too, but shows them these events instead.
+    pub(crate) anonymous_view: Option<fn(&[Value]) -> Vec<Value>>,
     /// Truncates NIP-77 sets to this many of the newest events.
     pub(crate) set_events_max: Option<usize>,
     /// A filter with more kinds gets a notice and an `EOSE`.
@@ -127,8 +129,14 @@ fn serve(
             let mut state = state.lock().expect("no thread failed");
             state.received.push(message.clone());
             let turned_away = login.as_mut().and_then(|login| login.handle_message(&message));
-            turned_away
-                .unwrap_or_else(|| handle_message(&message, &mut state, behaviour, &mut sessions))
+            match (turned_away, behaviour.anonymous_view) {
+                (Some(_), Some(view)) if message[0] != "AUTH" => {
+                    let mut shown = State { events: view(&state.events), ..State::default() };
+                    handle_message(&message, &mut shown, behaviour, &mut sessions)
+                }
+                (Some(replies), _) => replies,
+                (None, _) => handle_message(&message, &mut state, behaviour, &mut sessions),
+            }
         };
         for reply in replies {
             if socket.send(Message::text(reply.to_string())).is_err() {

@@ -197,7 +197,7 @@ fn standalone_mirror_copies_members_only_posts_unless_the_store_is_served_public
         assert_eq!(fixture.store.ids(), ids_of(&messages));
     }
     drop(fixture.serve(&fixture.private));
-    fixture.store.collect(&flags);
+    fixture.store.collect(&format!("{flags} --config a.toml"));
     assert_eq!(fixture.store.ids(), ids_of(&[posts, messages].concat()));
 }
 
@@ -254,4 +254,39 @@ fn kind_that_is_private_upstream_is_copied_only_if_it_is_private_here() {
         assert_eq!(store.has(events.each_ref()), [true, has_draft]);
         assert!(finding(&summary, "public_only").is_some(), "{summary}");
     }
+}
+
+#[test]
+fn members_only_store_keeps_protected_posts_by_every_route() {
+    for route in ["backup", "table", "job", "stopped"] {
+        let mut fixture = Fixture::new();
+        let url = fixture.private_relay.url.clone();
+        let posts = [fixture.people.note(BOB), fixture.people.event(BOB, 9, json!([["-"]]))];
+        fixture.people.log_in(BOB, &url).publish_all(&posts);
+        let flags = format!("--from {url} --auth-key-file key");
+        let tables = if route == "table" { table(&url, "") } else { String::new() };
+        let config = format!("{}{tables}", fixture.private);
+        let _relay = ["table", "job"].contains(&route).then(|| fixture.serve(&config));
+        fixture.store.write("a.toml", &config);
+        match route {
+            "table" => {}
+            "stopped" => _ = fixture.store.collect(&format!("{flags} --config a.toml")),
+            _ => _ = fixture.store.collect(&flags),
+        }
+        fixture.store.await_events(&posts);
+    }
+}
+
+#[test]
+fn protected_posts_are_fetched_again_once_the_store_is_members_only() {
+    let mut fixture = Fixture::new();
+    let upstream = Relay::start("");
+    let posts = [fixture.people.publish_protected(BOB, &upstream.url)];
+    let flags = format!("--from {}", upstream.url);
+    fixture.store.write("a.toml", &fixture.private.replace("members_only = true", ""));
+    fixture.store.collect(&format!("{flags} --config a.toml"));
+    assert!(fixture.store.ids().is_empty());
+    fixture.store.write("a.toml", &fixture.private);
+    fixture.store.collect(&format!("{flags} --config a.toml"));
+    assert_eq!(fixture.store.ids(), ids_of(&posts));
 }

@@ -256,8 +256,46 @@ fn import_to_a_relay_sends_private_kinds_only_with_the_switch() {
     let relay = Relay::start(OPEN);
     let line = format!("import events.ndjson --to {}", relay.url);
     let ran = fixture.store.try_relay(&line);
-    assert!(ran.stderr.contains("2 held back") && ran.stderr.contains("add --private"), "{ran:?}");
+    assert!(
+        ran.stderr.contains("1 held back: kind 1059 is private")
+            && ran.stderr.contains("add --private"),
+        "{ran:?}"
+    );
     assert_eq!(ids_at(&relay.url), ids_of(&fixture.notes));
     fixture.store.relay(&format!("{line} --private"));
     assert_eq!(ids_at(&relay.url), ids_of(&fixture.all()));
+}
+
+#[test]
+fn import_to_a_relay_with_a_private_configuration_needs_the_switch() {
+    for config in ["auth.members_only = true\npolicy.authors_only = true", "auth.required = true"] {
+        let fixture = Fixture::new(config);
+        let relay = Relay::start(OPEN);
+        let line = format!("import events.ndjson --config a.toml --to {}", relay.url);
+        let ran = fixture.store.try_relay(&line);
+        assert!(ran.code == 1 && ran.stderr.contains("add --private"), "{ran:?}");
+        assert!(ids_at(&relay.url).is_empty());
+        fixture.store.relay(&format!("{line} --private"));
+        assert_eq!(ids_at(&relay.url), ids_of(&fixture.all()));
+    }
+}
+
+#[test]
+fn upload_with_the_switch_fails_while_the_replica_lacks_protected_events() {
+    let mut people = People::new();
+    let (source, replica) = (Relay::start(OPEN), Relay::start(""));
+    let protected = people.publish_protected(ALICE, &source.url);
+    let store = Collector::new();
+    store.collect(&format!("--from {} --trust", source.url));
+    let upload = format!("--from {} --dir up", replica.url);
+    assert!(finding(&store.collect(&upload), "protected_there").is_some());
+    for _ in 0..2 {
+        store.fail(&format!("{upload} --private"), "protected_there");
+    }
+    let between = |flags| crate::support::mirror_between(&source.url, &replica.url, flags).code;
+    assert_eq!([between("--once"), between("--once --private")], [0, 1]);
+
+    people.log_in(ALICE, &replica.url).publish(&protected);
+    assert_eq!(between("--once --private"), 0);
+    store.collect(&format!("{upload} --private"));
 }

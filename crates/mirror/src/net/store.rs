@@ -14,7 +14,7 @@ use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, Timestamp, Viewer};
 use zeolite_reconcile::{FrameLimit, Initiator};
 use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
 
-use super::anonymous_access::AnonymousAccessCheck;
+use super::anonymous_access::{AnonymousAccessCheck, Skipped};
 use super::copy_counter::CopyRecorder;
 use super::pool::Pool;
 use super::records::Records;
@@ -95,6 +95,14 @@ pub trait LocalStore: Send + Sync + 'static {
 
     /// Durably records that the store holds members-only events from this upstream. Blocks.
     fn make_members_only(&self, _upstream_url: &str) {}
+
+    /// The kinds that an [unrestricted backup](Self::is_unrestricted_backup) keeps private anyway.
+    fn private_kinds(&self) -> BTreeSet<Kind> {
+        Kind::all_that(Kind::is_private_by_default).collect()
+    }
+
+    /// Durably adds these kinds of application data to [`Self::private_kinds`]. Blocks.
+    fn keep_app_data_private(&self, _kinds: &BTreeSet<Kind>) {}
 
     /// Called before submitting history that the store used to reject. The result is dropped once those
     /// events have their outcomes.
@@ -349,17 +357,23 @@ async fn submit_in_order<S: LocalStore>(
     results: mpsc::UnboundedSender<Input>,
     mut access_check: Option<AnonymousAccessCheck>,
 ) {
-    while let Some((events, backfill)) = submitted.recv().await {
-        if let Some(check) = access_check {
-            access_check = Box::pin(check.run(&store, &events)).await;
+    while let Some((mut events, backfill)) = submitted.recv().await {
+        let mut skipped = Skipped::new();
+        if let Some(check) = &mut access_check {
+            skipped = Box::pin(check.run(&store, &events)).await;
         }
         let ids: Vec<_> = events.iter().map(|event| event.view().id()).collect();
+        if !skipped.is_empty() {
+            events.retain(|event| !skipped.contains_key(&event.id()));
+        }
         let outcomes = store.submit(events).await;
         let results = results.clone();
         tokio::spawn(async move {
-            let outcomes = outcomes.await;
+            let mut outcomes = outcomes.await.into_iter();
             drop(backfill);
-            _ = results.send(Input::Ingested(ids.into_iter().zip(outcomes).collect()));
+            let with_outcome =
+                |id| Some((id, skipped.get(&id).cloned().or_else(|| outcomes.next())?));
+            _ = results.send(Input::Ingested(ids.into_iter().map_while(with_outcome).collect()));
         });
     }
 }

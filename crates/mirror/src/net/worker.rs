@@ -187,10 +187,12 @@ impl<S: LocalStore> WorkerSetup<S> {
                 };
                 let copy_recorder =
                     self.session.as_ref().and_then(|session| session.copy_recorder.clone());
-                let access_check = upstream_signer.map(|_| AnonymousAccessCheck {
-                    upstream: self.upstream.clone(),
-                    timeout: Duration::from_secs(self.settings.timeout_s),
-                    is_listed: self.session.as_ref().is_some_and(|session| session.is_listed),
+                let access_check = upstream_signer.map(|_| {
+                    AnonymousAccessCheck::new(
+                        self.upstream.clone(),
+                        Duration::from_secs(self.settings.timeout_s),
+                        self.session.as_ref().is_some_and(|session| session.is_listed),
+                    )
                 });
                 let store = StoreWorker::new(store, filter, results, follow, access_check);
                 let store = store.in_pool(self.pool.clone(), copy_recorder);

@@ -11,6 +11,7 @@
 
 pub(crate) mod app_data;
 mod served_kinds;
+mod served_rules;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,11 +21,13 @@ use std::path::Path;
 use anyhow::Context;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use zeolite_mirror::Settings;
 use zeolite_policy::Moderation;
 use zeolite_proto::{Filter, Kind, Seq, Viewer};
 use zeolite_session::LoginTerms;
 use zeolite_store::{RepairSource, Store, count};
 
+pub use self::served_rules::check_served_rules;
 use super::{read_json, relay_key, write_json};
 use crate::config::Config;
 use crate::system::clock;
@@ -52,6 +55,9 @@ struct Restrictions {
     /// that: commands also set it, and it stays set while a relay runs without it and warns.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     served_authors_only: bool,
+    /// Whether the last relay on this store had a size limit. Release 0.3.0 did not record that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    served_size_limit: Option<bool>,
     /// Only `served_kinds` is known, because an older release saved no restrictions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_only_kinds: bool,
@@ -65,6 +71,7 @@ impl Restrictions {
         follow_steps: 0,
         served_kinds: None,
         served_authors_only: false,
+        served_size_limit: None,
         has_only_kinds: false,
     };
 
@@ -115,6 +122,7 @@ impl Restrictions {
                 .chain(other.served_kinds)
                 .reduce(|a, b| &a | &b),
             served_authors_only: self.served_authors_only || other.served_authors_only,
+            served_size_limit: self.served_size_limit.max(other.served_size_limit),
             has_only_kinds: self.has_only_kinds && other.has_only_kinds,
         }
     }
@@ -124,6 +132,11 @@ impl Restrictions {
     fn read(store: &Store) -> anyhow::Result<Option<Self>> {
         let note = store.access_note().context("read who may use the store")?;
         Ok(Self::from_copies(note, store.dir()))
+    }
+
+    /// Like [`Self::read`]. A store that cannot be read here is reported when it is opened.
+    fn read_unopened(dir: &Path) -> Option<Self> {
+        Self::from_copies(zeolite_store::access_note_of(dir).ok().flatten(), dir)
     }
 
     fn from_copies(note: Option<Vec<u8>>, dir: &Path) -> Option<Self> {
@@ -161,7 +174,8 @@ impl Restrictions {
         // Omit kinds that the store already records, to avoid writing to a possibly corrupt store.
         let implied = kind_numbers(&store.options().private_kinds);
         let served_kinds = self.served_kinds.clone().filter(|served| !served.is_subset(&implied));
-        let note = serde_json::to_vec(&Self { served_kinds, ..self.clone() })?;
+        let note =
+            serde_json::to_vec(&Self { served_kinds, served_size_limit: None, ..self.clone() })?;
         if store.access_note()?.as_ref() != Some(&note) {
             store.set_access_note(&note)?;
         }
@@ -314,10 +328,17 @@ pub(crate) fn save_at_startup(
 fn save(config: &Config, store: &Store, moderation: &Moderation) -> anyhow::Result<Option<String>> {
     let served_kinds = Some(kind_numbers(&config.auth.private_kinds));
     let served_authors_only = config.policy.authors_only;
-    let mut current =
-        Restrictions { served_kinds, served_authors_only, ..Restrictions::of(config) };
+    let has_size_limit = config.store.events_bytes_max.is_some();
+    let served_size_limit = Some(has_size_limit);
+    let mut current = Restrictions {
+        served_kinds,
+        served_authors_only,
+        served_size_limit,
+        ..Restrictions::of(config)
+    };
     let saved = Restrictions::read(store)?;
-    if saved.is_none() && !current.is_worth_saving(store) && !has_members(&config.db, moderation) {
+    let is_worth_saving = current.is_worth_saving(store) || has_size_limit;
+    if saved.is_none() && !is_worth_saving && !has_members(&config.db, moderation) {
         return Ok(None);
     }
     let warning = lost_config_warning(config, saved.as_ref(), moderation)
@@ -478,10 +499,11 @@ pub(crate) fn authenticated_kinds(config: &Config) -> Option<BTreeSet<Kind>> {
 }
 
 /// Like [`authenticated_kinds`], for a standalone mirror. Its store is public if a relay last
-/// served it publicly or `relay.urls` is set. Any other store is a backup, and takes every kind.
+/// served it publicly, `relay.urls` is set, or another mirror uploads from it. Any other store is a backup, and takes every kind.
 pub(crate) fn standalone_authenticated_kinds(
     config: &Config,
     store: &Store,
+    mirror: &Settings,
 ) -> Option<BTreeSet<Kind>> {
     let configured = authenticated_kinds(config)?;
     let Ok(saved) = Restrictions::read(store) else { return Some(configured) };
@@ -492,13 +514,22 @@ pub(crate) fn standalone_authenticated_kinds(
     if saved.was_served() {
         return Some(saved.recorded_kinds().collect());
     }
-    (!config.relay.urls.is_empty()).then_some(configured)
+    let publishes = |other: &Settings| {
+        other.dir.is_up() && !other.sends_private() && other.upstreams() != mirror.upstreams()
+    };
+    (!config.relay.urls.is_empty() || config.mirror.iter().any(publishes)).then_some(configured)
 }
 
 /// The kinds that the store is recorded to keep private. `None` if all of it may be private.
 pub(crate) fn recorded_private_kinds(store: &Store) -> Option<BTreeSet<Kind>> {
     let saved = Restrictions::read(store).ok()?.unwrap_or_default();
     (!saved.members_only).then(|| saved.recorded_kinds().collect())
+}
+
+/// Whether a command stores protected events (NIP-70), because only members will read them. With
+/// `make_public`, a configuration that is not members-only is about to open the store.
+pub fn keeps_protected(config: &Config, store: &Store) -> bool {
+    config.auth.members_only || (!config.auth.make_public && is_for_members(store).unwrap_or(false))
 }
 
 /// Whether the store, or the one that it is a copy of, is for members only.

@@ -26,7 +26,7 @@ use self::initial_sync::{InitialBatch, InitialSync};
 use super::core_link::{CoreLink, Leases};
 use super::{UploadView, upload_feed};
 use crate::config::Config;
-use crate::data_dir::access;
+use crate::data_dir::access::{self, app_data};
 use crate::ingest::plugin::MirrorPlugin;
 use crate::ingest::{BatchOutcomes, EventGate, Upstream, Verification};
 use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, PLUGIN_CHUNKS_QUEUED_MAX};
@@ -90,7 +90,7 @@ impl MirroredStore {
         let authenticated_kinds = if core.role().is_relay() {
             access::authenticated_kinds(core.config())
         } else {
-            access::standalone_authenticated_kinds(core.config(), core.store())
+            access::standalone_authenticated_kinds(core.config(), core.store(), mirror)
         };
         let upload_view = if core.role().is_relay() {
             UploadView::in_relay(core.config(), mirror)
@@ -194,6 +194,13 @@ impl MirroredStore {
             && event.view().is_protected()
     }
 
+    /// Whether the store shows protected events (NIP-70) to nobody outside its community. Only a
+    /// standalone mirror's store can be members-only without its configuration.
+    fn keeps_protected(&self, config: &Config) -> bool {
+        config.auth.members_only
+            || (!self.is_in_relay && access::keeps_protected(config, &self.store))
+    }
+
     /// Checks and queues a batch. If this is cancelled, the caller must resubmit all the events.
     async fn submit_to(
         &self,
@@ -212,12 +219,13 @@ impl MirroredStore {
         }
         let gate = |publisher| EventGate::new(config, publisher).with_policy(&policy, &self.store);
         let (carrier_gate, trusted_gate) = (gate(Publisher::Carrier), gate(Publisher::Trusted));
+        let keeps_protected = self.is_trusted || self.keeps_protected(config);
         let mut rejections = Vec::with_capacity(events.len());
         let mut accepted = Vec::with_capacity(events.len());
         for event in events {
             let is_unpublished = self.keeps_for_author(event);
             let gate =
-                if self.is_trusted || is_unpublished { &trusted_gate } else { &carrier_gate };
+                if keeps_protected || is_unpublished { &trusted_gate } else { &carrier_gate };
             let checked = if app.policy.evicted.read().contains(&event.id()) {
                 Err(Outcome::Blocked(Self::EVICTED))
             } else if self.is_in_relay && !event.has_signature() {
@@ -323,7 +331,9 @@ impl LocalStore for MirroredStore {
         let Some(lease) = self.link.borrow().lease.clone() else { return String::new() };
         let policy = lease.app.policy.current();
         let plugin = self.down_plugin.as_deref().or(policy.rules.plugin.as_deref());
-        format!("{} {:?}", policy.members_checksum(), plugin.map(revision))
+        let protected =
+            if self.keeps_protected(&self.link.borrow().config) { " protected" } else { "" };
+        format!("{} {:?}{protected}", policy.members_checksum(), plugin.map(revision))
     }
 
     fn horizon(&self) -> Option<Horizon> {
@@ -349,9 +359,19 @@ impl LocalStore for MirroredStore {
     fn make_members_only(&self, upstream_url: &str) {
         access::make_members_only(&self.store);
         tracing::warn!(
-            "{upstream_url} did not serve its events without the key, so this store is now for \
+            "{upstream_url} did not serve some events without the key, so this store is now for \
              members only; a relay needs auth.members_only to start on it"
         );
+    }
+
+    fn private_kinds(&self) -> BTreeSet<Kind> {
+        let mut kinds = app_data::kept_app_data(&self.store);
+        kinds.extend(&self.store.options().private_kinds);
+        kinds
+    }
+
+    fn keep_app_data_private(&self, kinds: &BTreeSet<Kind>) {
+        app_data::keep_app_data_private(&self.store, kinds);
     }
 
     fn own_urls(&self) -> Vec<String> {

@@ -166,7 +166,11 @@ impl Machine {
                 *self.transfers.counts.refused_here.entry(word).or_default() += 1;
             }
             DestinationEvent::Observed(observation) => self.evidence.add(observation),
-            DestinationEvent::Rejected(id, observation) => {
+            DestinationEvent::Rejected(id, mut observation) => {
+                // With `private`, the destination is a replica, as it is for an upload.
+                if observation == Observation::Protected && self.settings.sends_private() {
+                    observation = Observation::ProtectedThere;
+                }
                 // A retry of a sampled event was counted when it was first rejected.
                 if !self.transfers.ledger.is_rejected_locally(&id) {
                     self.evidence.add(observation);

@@ -54,6 +54,10 @@ fn failure_without_audits(settings: &Settings) -> bool {
     settings.live_only
 }
 
+fn failure_with_private(settings: &Settings) -> bool {
+    settings.sends_private()
+}
+
 causes! {
     /// The relay requires authentication (NIP-42), or rejects the key. Whatever it serves without
     /// authentication is still copied. When collecting or uploading, a rejected key is a failure
@@ -121,7 +125,7 @@ causes! {
     /// filter, the finding is the failure `refused`.
     RefusedKinds = "refused_kinds", note;
     /// Protected events (NIP-70), which only their authors may publish, were not copied. `--people`
-    /// keeps those of the people you name, and `--trust` accepts all of them.
+    /// keeps those of the people you name. A members-only store, or `--trust`, keeps all of them.
     Protected = "protected", note;
     /// The local store's rules reject some events.
     RefusedHere = "refused_here", note;
@@ -147,8 +151,9 @@ causes! {
     /// Anyone can read your relay, so the mirror uses its key to download only private kinds. With
     /// `--into` and without `--private`, it uses the key only to write.
     PublicOnly = "public_only", note;
-    /// Protected events (NIP-70), which only their authors may publish, were not uploaded.
-    ProtectedThere = "protected_there", note;
+    /// Protected events (NIP-70), which only their authors may publish, were not uploaded. This is a
+    /// failure with `private`.
+    ProtectedThere = "protected_there", failure_with_private;
     /// Events of private kinds were not uploaded. Use `--private` to send them to your own replica.
     PrivateHeldBack = "private_held_back", note;
 }

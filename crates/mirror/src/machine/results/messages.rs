@@ -217,7 +217,10 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::RefusedKinds => {
             "copy these kinds from another relay, or leave them out of the filter"
         }
-        Cause::ProtectedThere => "have the authors publish their protected events to that relay",
+        Cause::ProtectedThere => {
+            "have the authors publish them there; or, for a replica of your own, let that relay \
+             download them, which needs auth.members_only or --trust"
+        }
         Cause::PastNotRead => "--full reads everything again",
         Cause::Protected => {
             "back them up with --people and --db; or, if you operate that relay, add --trust and copy \

@@ -40,10 +40,15 @@ pub(crate) fn kept_app_data(store: &Store) -> BTreeSet<Kind> {
     kept(saved, &store.options().private_kinds)
 }
 
-/// A store that cannot be read here is reported when it is opened.
 fn kept_in_dir(dir: &Path) -> BTreeSet<Kind> {
-    let saved = Restrictions::from_copies(zeolite_store::access_note_of(dir).ok().flatten(), dir);
+    let saved = Restrictions::read_unopened(dir);
     kept(saved, &zeolite_store::private_kinds_of(dir).ok().flatten().unwrap_or_default())
+}
+
+/// The kinds that are private under this configuration, for a command that does not open the store.
+pub fn private_kinds_in_force(config: &Config) -> BTreeSet<Kind> {
+    let saved = Restrictions::from_copies(None, &config.db).filter(|_| inherits_app_data(config));
+    &config.auth.private_kinds | &kept(saved, &[])
 }
 
 fn kept(saved: Option<Restrictions>, last_opened_with: &[Kind]) -> BTreeSet<Kind> {

@@ -34,7 +34,8 @@ fn members_only_relay_restores_public_events_and_keeps_its_own() {
 
     // The note stays private even when the store is used without the members-only configuration.
     drop(relay);
-    let summary = collector.collect(&format!("{} --restore", people.alice_flags(url)));
+    let summary =
+        collector.collect(&format!("{} --restore --all-authors", people.alice_flags(url)));
     assert_eq!(summary["held_back"], 1);
     homes.iter().for_each(|home| assert_id_not_leaked(home, &secret));
 }
