@@ -15,9 +15,9 @@ use crate::upload::{SizeBound, Upload, UploadEvent, UploadLimits, UploadOutcome,
 /// How long to wait for any response before reconnecting.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Publishing is interactive, so relay errors are reported immediately. Rate limits are waited out.
+/// Relay errors are retried for as long as a mirror does by default. Rate limits are waited out.
 const RETRY_TIMEOUTS: RetryTimeouts =
-    RetryTimeouts { relay_error: Duration::ZERO, rate_limit: Duration::MAX };
+    RetryTimeouts { relay_error: Duration::from_secs(30), rate_limit: Duration::MAX };
 
 /// At 40,000 events/s and a round trip of 10 ms, 400 events keep a relay busy.
 const UPLOAD_LIMITS: UploadLimits =
@@ -62,6 +62,7 @@ impl Publisher {
         let policy =
             ReconnectPolicy::new(RelayRole::Published, connector.connect_timeout(), false, JITTER);
         let mut upload = Upload::new(UPLOAD_LIMITS, JITTER);
+        upload.tries_every_event = true;
         upload.share_throttle(&connector.address);
         let mut connection = Connection::new(connector, true);
         connection.reconnect(Duration::ZERO);
@@ -82,6 +83,11 @@ impl Publisher {
     /// Whether the publisher has connected, and has reported an outcome for every event.
     pub fn is_done(&self) -> bool {
         self.has_connected && self.upload.is_idle()
+    }
+
+    /// Whether the relay has proved to accept no event, so that all others fail without being sent.
+    pub fn has_given_up(&self) -> bool {
+        self.upload.has_given_up()
     }
 
     /// Why a message of this size is too large for the relay, if it is known to be.

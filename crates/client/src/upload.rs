@@ -187,6 +187,8 @@ pub struct Upload {
     accepted_count: u64,
     /// The outcome to give all remaining events, once the relay has proved to accept none.
     abort_outcome: Option<UploadOutcome>,
+    /// A lasting relay error fails only the events that get it, since no later pass sends the others.
+    pub(crate) tries_every_event: bool,
     ephemerals: EphemeralSender,
     updates: VecDeque<(UploadEvent, Option<Event>)>,
 }
@@ -369,6 +371,10 @@ impl Upload {
     /// The estimated time to send all pending events, once the relay's rate limit is known.
     pub fn time_left(&self) -> Option<Duration> {
         self.throttle.time_for(self.pending_ids.len()).filter(|_| !self.pending_ids.is_empty())
+    }
+
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.abort_outcome.is_some()
     }
 
     /// Clears the failure state, so that uploads to this relay are attempted again.

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use zeolite_proto::{EventParser, Timestamp, Verified};
 use zeolite_store::{Options, Writer};
-use zeolite_testkit::{Factory, TestDir};
+use zeolite_testkit::{Factory, TestDir, id_of};
 
 use crate::support::{TIME, test_dir};
 
@@ -133,5 +133,26 @@ fn protected_event_that_is_stored_or_expired_is_no_rejection() {
         dir.ok("import chat.ndjson --protected --db store");
         let ran = dir.ok("import chat.ndjson expired.ndjson --db store");
         ran.assert_counts(&[("read", 3), ("duplicate", 2), ("expired", 1)]);
+    }
+}
+
+#[test]
+fn import_applies_bans_whether_or_not_the_relay_runs() {
+    let mut factory = Factory::new(3);
+    let [allowed, banned_note] = ["allowed", "banned"].map(|text| factory.note(0, TIME, text));
+    let spam = factory.note(1, TIME, "spam");
+    let repost = factory.draft(0).kind(6).at(TIME).content(&spam.to_string()).build();
+    let vanish = factory.draft(1).kind(62).at(TIME - 1).tag(&["relay", "ALL_RELAYS"]).build();
+    for (is_running, flags) in [(true, ""), (false, ""), (false, "--no-verify")] {
+        let dir = test_dir();
+        let relay = dir.serve("store");
+        dir.ok(&format!("admin --db store banpubkey {}", factory.pubkey(1)));
+        dir.ok(&format!("admin --db store banevent {}", id_of(&banned_note)));
+        let _relay = is_running.then_some(relay);
+        let events = [&allowed, &banned_note, &spam, &repost, &vanish].map(Value::clone);
+        dir.write_lines("events", &events);
+        let ran = dir.run(&format!("import events --db store {flags}"));
+        ran.assert_counts(&[("read", 5), ("stored", 2), ("refused", 3)]);
+        assert!(ran.code == 3 && ran.stderr.contains("banned here"), "{ran:?}");
     }
 }

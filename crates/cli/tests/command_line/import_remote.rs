@@ -150,21 +150,41 @@ fn lost_connections_and_rate_limits_lose_nothing() {
 }
 
 #[test]
-fn import_fails_on_relay_error_or_unreachable_relay() {
-    let dir = dir_with_events(5);
-    let broken = |mut socket: Socket| {
-        let id = read_event_id(&mut socket).expect("an event");
-        send_ok(&mut socket, &id, false, "error: the disk is full");
-        while read_event_id(&mut socket).is_some() {}
-    };
-    let (url, relay) = fake_relay(vec![Box::new(broken)]);
-    let ran = dir.run(&format!("import notes.ndjson --to {url}"));
-    relay.join().expect("the relay saw what it expected");
-    assert_eq!(ran.code, 1);
-    assert!(ran.stderr.contains("error: the disk is full"), "{}", ran.stderr);
-    let ran = dir.run(&format!("import notes.ndjson --to {url}"));
+fn import_fails_on_unreachable_relay() {
+    let url = MockRelay::start().0.url();
+    let ran = dir_with_events(5).run(&format!("import notes.ndjson --to {url}"));
     assert_eq!(ran.code, 1);
     assert!(ran.stderr.contains("cannot connect"), "{}", ran.stderr);
+}
+
+#[test]
+fn transient_relay_error_is_retried() {
+    let events = events_of_sizes([0; 40]);
+    let (ran, seen) = import_into_mock(&events, |_, seen| match seen.messages {
+        1 | 20 => MockResponse::Reject("error: could not save"),
+        _ => MockResponse::Store,
+    });
+    assert_eq!((ran.code, seen.stored), (0, ids_of(&events)), "{ran:?}");
+}
+
+#[test]
+fn lasting_relay_error_costs_only_its_own_lines() {
+    let is_bad = |line: usize| (3..=20).contains(&line) || line == 40;
+    let events = events_of_sizes((1..=40).map(|line| if is_bad(line) { 2_000 } else { 0 }));
+    let (ran, seen) = import_into_mock(&events, |bytes, _| match bytes {
+        2_000 => MockResponse::Reject("error: could not save"),
+        _ => MockResponse::Store,
+    });
+    assert_eq!((ran.code, seen.stored.len()), (3, 21), "{ran:?}");
+    assert!(ran.stderr.contains("19 error: could not save (line 3, line 4"), "{ran:?}");
+}
+
+#[test]
+fn import_stops_if_the_relay_fails_for_every_event() {
+    let events = events_of_sizes([0; 1_200]);
+    let (ran, _) =
+        import_into_mock(&events, |_, _| MockResponse::Reject("error: the disk is full"));
+    assert!(ran.code == 1 && ran.stderr.contains("failed: error: the disk is full"), "{ran:?}");
 }
 
 /// How the mock relay responds to a message.

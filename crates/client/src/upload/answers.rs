@@ -127,6 +127,7 @@ impl Upload {
         };
         let outcome = match kind {
             Refusal::TooLarge => UploadOutcome::TooLarge { bytes: pending.bytes, text: Some(text) },
+            Refusal::Failed if self.tries_every_event => UploadOutcome::Failed(text),
             Refusal::Failed => {
                 self.abort_outcome = Some(UploadOutcome::Failed(text.clone()));
                 UploadOutcome::Failed(text)

@@ -1,10 +1,10 @@
 //! Parses, validates and verifies a chunk of events, with the same rules as for client events.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
-use zeolite_policy::{Policy, Retention};
-use zeolite_proto::{Event, EventParser, Outcome, Timestamp, UnhashedEvent, Verified};
+use zeolite_policy::{Moderation, Policy, Retention};
+use zeolite_proto::{Event, EventParser, Outcome, Reason, Timestamp, UnhashedEvent, Verified};
 use zeolite_session::Publisher;
 use zeolite_store::{Duplicates, Store};
 
@@ -34,6 +34,8 @@ pub(super) struct Prechecks {
     config: Config,
     publisher: Publisher<'static>,
     retention: Retention,
+    /// Empty if the events go to a relay, which applies its own bans.
+    moderation: Arc<Moderation>,
     /// Set only with `--policy`.
     policy: Option<(Policy, Store)>,
     /// The destination, unless it is remote. A running relay's store is opened at the first rejection.
@@ -47,7 +49,14 @@ impl Prechecks {
         let publisher = if is_trusted { Publisher::Trusted } else { Publisher::Carrier };
         let retention = import.config.rules().retention;
         let store = if import.args.to.is_some() { OnceLock::from(None) } else { OnceLock::new() };
-        Self { config: import.config.clone(), publisher, retention, policy: None, store }
+        Self {
+            config: import.config.clone(),
+            publisher,
+            retention,
+            moderation: Arc::default(),
+            policy: None,
+            store,
+        }
     }
 
     pub(super) fn set_store(&mut self, store: Store) {
@@ -64,6 +73,13 @@ impl Prechecks {
         let snapshot = store.as_ref().and_then(|store| store.snapshot().ok());
         snapshot
             .is_some_and(|it| it.contains_each([event.view()].into_iter()).is_ok_and(|it| it[0]))
+    }
+
+    pub(super) fn load_bans(&mut self) -> anyhow::Result<()> {
+        let state = PolicyState::open(self.config.rules(), &self.config.db)
+            .context("cannot read the bans")?;
+        self.moderation = Arc::clone(&state.current().moderation);
+        Ok(())
     }
 
     /// Adds the policy that a relay with this configuration and store would apply.
@@ -150,7 +166,11 @@ impl CheckedChunk<Event> {
         if event.view().is_expired(*now) {
             return self.tally.add(Outcome::Expired, location);
         }
-        match gate.check(event.view()) {
+        let mut checked = gate.check(event.view());
+        if checked.is_ok() && prechecks.moderation.bans(event.view()) {
+            checked = Err(Outcome::Blocked(Reason::blocked("banned here")));
+        }
+        match checked {
             Ok(()) => {
                 location.intake = Intake::of(event.view(), &prechecks.retention, *now);
                 self.events.push((location, event));

@@ -16,7 +16,7 @@ use super::{Import, ImportResult, show_progress};
 use crate::commands::store::open_to_write;
 use crate::commands::{disk, terminal};
 use zeolite_relay::cli::clock;
-use zeolite_relay::cli::data_dir::is_for_members;
+use zeolite_relay::cli::data_dir::keeps_protected;
 use zeolite_relay::cli::system::EventVerifier;
 
 /// Without a terminal, a progress line is printed once per this many events.
@@ -32,8 +32,8 @@ pub(super) fn run(import: &Import<'_>) -> anyhow::Result<ImportResult> {
     let setting = import.config.server.signature_verifier;
     let mut gate = Prechecks::new(import);
     gate.set_store(store.clone());
-    // With `make_public`, a configuration that is not members-only is about to open the store.
-    if config.auth.members_only || (is_for_members(&store)? && !config.auth.make_public) {
+    gate.load_bans()?;
+    if keeps_protected(config, &store) {
         gate.accept_protected();
     }
     if args.policy {

@@ -3,12 +3,13 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use indicatif::ProgressBar;
 use zeolite_client::{
     Connector, Published, Publisher, RelayAddress, UploadOutcome, reports_deletion,
 };
 use zeolite_proto::{Event, EventId, Kind, Outcome};
+use zeolite_relay::cli::data_dir::private_kinds_in_force;
 
 use super::check::{CheckedChunk, Prechecks, parse};
 use super::tally::{Location, Tally};
@@ -20,21 +21,34 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of `NOTICE` messages to print.
 const NOTICES_MAX: usize = 3;
 
+/// After this many consecutive errors, the relay has failed as a whole, rather than for some events.
+const FAILURES_IN_A_ROW_MAX: u32 = 1_000;
+
 /// Sends events until the input ends, the user interrupts or the relay fails. Waits for outstanding
 /// `OK` responses.
 pub(super) async fn run(import: &Import<'_>, url: &str) -> anyhow::Result<ImportResult> {
+    let auth = &import.config.auth;
+    ensure!(
+        import.args.private || !(auth.members_only || auth.required),
+        "with this configuration, only members or authenticated clients may read events, so nothing \
+         was sent. If the destination is your own relay, or the events are public, add --private"
+    );
     let ca = import.args.ca.as_deref();
     let connector = Connector::new(RelayAddress::parse(url)?, ca, CONNECT_TIMEOUT)?;
     let gate = Prechecks::new(import);
     let mut results = import.spawn_reader(usize::MAX, move |chunk| parse(chunk, &gate))?;
-    let private_kinds = &import.config.auth.private_kinds;
     let mut sender = EventSender {
-        held_kinds: if import.args.private { BTreeSet::new() } else { private_kinds.clone() },
+        held_kinds: if import.args.private {
+            BTreeSet::new()
+        } else {
+            private_kinds_in_force(import.config)
+        },
         publisher: Publisher::new(connector),
         names: input_names(import.args),
         locations: HashMap::new(),
         tally: Tally::default(),
         notices: 0,
+        failures_in_a_row: 0,
     };
     let result = sender.run(&mut results, &import.bar).await;
     Ok(ImportResult { tally: sender.tally, result })
@@ -50,6 +64,7 @@ struct EventSender {
     locations: HashMap<EventId, Vec<Location>>,
     tally: Tally,
     notices: usize,
+    failures_in_a_row: u32,
 }
 
 impl EventSender {
@@ -83,7 +98,8 @@ impl EventSender {
                 continue;
             }
             if self.held_kinds.contains(&event.kind()) {
-                self.tally.reject(&"held back: the kind is private", location);
+                self.tally
+                    .reject(&format_args!("held back: kind {} is private", event.kind()), location);
                 continue;
             }
             let locations = self.locations.entry(event.id()).or_default();
@@ -94,13 +110,20 @@ impl EventSender {
         }
     }
 
-    /// Tallies all the updates, then fails if the relay reported an internal error for any event.
+    /// Tallies all the updates, then fails if the relay no longer accepts any event.
     fn handle_updates(&mut self, updates: Vec<Published>) -> anyhow::Result<()> {
         let mut failure = None;
         for published in updates {
             match published {
-                Published::Done { outcome: UploadOutcome::Failed(why), .. } => failure = Some(why),
+                Published::Done { outcome: UploadOutcome::Failed(why), .. }
+                    if self.has_relay_failed() =>
+                {
+                    failure = Some(why)
+                }
                 Published::Done { id, mut outcome } => {
+                    let has_failed = matches!(outcome, UploadOutcome::Failed(_));
+                    self.failures_in_a_row =
+                        if has_failed { self.failures_in_a_row + 1 } else { 0 };
                     for location in self.locations.remove(&id).unwrap_or_default() {
                         self.count(id, &outcome, location);
                         if outcome == UploadOutcome::Accepted {
@@ -123,6 +146,10 @@ impl EventSender {
             Some(why) => bail!("the relay failed: {why}"),
             None => Ok(()),
         }
+    }
+
+    fn has_relay_failed(&self) -> bool {
+        self.publisher.has_given_up() || self.failures_in_a_row >= FAILURES_IN_A_ROW_MAX
     }
 
     fn count(&mut self, id: EventId, outcome: &UploadOutcome, location: Location) {

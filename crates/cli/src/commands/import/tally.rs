@@ -160,6 +160,8 @@ fn remedy(reason: &str, is_remote: bool) -> &'static str {
     let is_policy = has_any(&["blocked:", "restricted:", "auth-required:", "pow:"]);
     if reason.starts_with("held back") {
         "to send private kinds to a relay of your own, add --private"
+    } else if is_remote && reason.starts_with("error:") {
+        "the relay could not store the lines that are named above; check its log, and import again"
     } else if is_protected && is_remote {
         "protected events (NIP-70) need their authors, or a local import on that relay"
     } else if is_protected {
