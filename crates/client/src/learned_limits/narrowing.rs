@@ -220,10 +220,13 @@ impl LearnedLimits {
             // Most relays require auth for a private kind on its own, but serve it in a mixed list.
             [_] if refused.kind == Refusal::Auth => return None,
             _ if !named.is_empty() => named,
-            kinds @ [_, _, ..] if refused.kind == Refusal::Auth => {
+            // A generated list has these kinds only by chance, and each suspect costs a request.
+            kinds @ [_, _, ..]
+                if refused.kind == Refusal::Auth && !self.lists.kind_rules.needs_kinds =>
+            {
                 kinds.iter().copied().filter(|kind| kind.may_be_private()).collect()
             }
-            kinds @ [_, _, ..] if refused.is_objection() => {
+            kinds @ [_, _, ..] if refused.is_objection() || refused.kind == Refusal::Auth => {
                 kinds.iter().copied().filter(|kind| kind.is_private_message()).collect()
             }
             _ => return None,
