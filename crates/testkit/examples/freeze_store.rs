@@ -72,11 +72,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         dir.write(key_file, SECRET);
         fs::set_permissions(dir.path(key_file), Permissions::from_mode(0o600))?;
     }
-    if methods.contains("createclaim") {
-        invite(&dir, &mut factory);
-    }
+    // Once a relay has run on the store, a mirror would need its configuration.
     if mirror.exists() {
         save_sync_state(&dir, &mirror.display().to_string());
+    }
+    if methods.contains("createclaim") {
+        invite(&dir, &mut factory);
     }
 
     // The invitations have restricted the store to members, but the other authors still write.
