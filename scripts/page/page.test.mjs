@@ -113,7 +113,7 @@ test('only an administrator sees the problems of the relay', async t => {
   await visit(relay, { signer: admin }, async ({ page, click, see }) => {
     assert.equal(await page.locator('#problems li').count(), 0)
     await click('Log in')
-    await see('will keep less history', '#problems li')
+    await see('will reject events before', '#problems li')
     await see('store.map_bytes', '#problems code')
     await checkAccessible(page)
   })

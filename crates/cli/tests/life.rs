@@ -98,3 +98,9 @@ fn eviction_protects_events_of_regular_users() {
 fn floods_are_rejected_but_growth_and_catch_ups_are_not() {
     simulate((0..scaled(5).max(5)).map(|nth| (1 << 33) + 2 * nth + 1));
 }
+
+/// Seven consecutive seeds cover the scenarios.
+#[test]
+fn imports_and_mirrors_displace_little_and_lock_nobody_out() {
+    simulate((0..scaled(7).max(7)).map(|nth| (1 << 34) + 2 * nth + 1));
+}

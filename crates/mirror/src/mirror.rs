@@ -1,8 +1,10 @@
 //! The public entry point, which runs either a single worker or a collector.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use zeolite_client::Connector;
 
@@ -71,7 +73,7 @@ impl<S: LocalStore> Mirror<S> {
     }
 }
 
-/// Calls [`LocalStore::on_caught_up`] when the mirror's first catch-up finishes.
+/// Calls [`LocalStore::on_caught_up`].
 struct CatchUpWatch<S> {
     store: Option<Arc<S>>,
     progress: watch::Receiver<Progress>,
@@ -85,18 +87,24 @@ impl<S: LocalStore> CatchUpWatch<S> {
     async fn watch_while(mut self, running: impl Future<Output = Summary>) -> Summary {
         let mut running = Box::pin(running);
         let Some(store) = self.store else { return running.await };
-        let is_live = async { self.progress.wait_for(|it| it.phase == Phase::Live).await.is_ok() };
-        tokio::select! {
-            true = is_live => {
+        let while_live = async {
+            while self.progress.wait_for(|it| it.phase == Phase::Live).await.is_ok() {
                 store.on_caught_up();
-                running.await
+                sleep(Duration::from_secs(1)).await;
             }
-            summary = &mut running => {
-                if matches!(summary.end, End::Converged | End::Incomplete(_)) {
-                    store.on_caught_up();
-                }
-                summary
-            }
+        };
+        let summary = tokio::select! {
+            summary = &mut running => summary,
+            () = while_live => running.await,
+        };
+        let has_caught_up = match summary.end {
+            End::Converged => true,
+            End::Incomplete(_) => summary.counts.received > 0,
+            _ => false,
+        };
+        if has_caught_up {
+            store.on_caught_up();
         }
+        summary
     }
 }

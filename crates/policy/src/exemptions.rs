@@ -54,7 +54,7 @@ pub(crate) fn target_filters(deletion: EventRef<'_>) -> Vec<Filter> {
 }
 
 /// A filter for what a deletion's `a` tag removes. `None` unless the address is its author's.
-pub fn own_address_filter(request: EventRef<'_>, tag: TagStr<'_>) -> Option<Filter> {
+fn own_address_filter(request: EventRef<'_>, tag: TagStr<'_>) -> Option<Filter> {
     let address = Address::parse(tag).filter(|address| address.author == request.pubkey())?;
     let mut filter = Filter::new().authors([address.author]).kinds([address.kind.0]);
     if !address.d.is_empty() {

@@ -32,7 +32,6 @@ mod settings;
 pub mod user_data;
 
 pub use conversations::Conversations;
-pub use exemptions::own_address_filter;
 pub use guests::{Guest, Guests};
 pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;

@@ -56,7 +56,7 @@ impl Prefix {
 pub enum StorageLimit {
     /// The event is too old, or was evicted. That lasts until the rules change or space is freed.
     Retention,
-    /// The write budget of the size limit is spent. The event may be part of a flood.
+    /// The event would displace too much history under the size limit. It may be part of a flood.
     Budget,
     /// The non-member quota is full. The author may become a member.
     Quota,

@@ -289,7 +289,7 @@ impl Admin {
             }
             // No `?`: a failed call may have removed some events, so it must still be logged.
             "deleteeventsfrom" => self.delete_events_from(params).map_err(error_chain),
-            "freenonmemberquota" => self.free_non_member_quota().map_err(error_chain),
+            "freenonmemberquota" => self.free_non_member_quota(params).map_err(error_chain),
             "supportedmethods" => Ok(Reply::without_message(self.supported_methods())),
             _ if invite_codes::METHODS.contains(&method) => {
                 Ok(self.manage_claims(caller.key(), method, params)?)
@@ -445,8 +445,8 @@ fn error_chain(error: anyhow::Error) -> String {
 /// Rejects a request that has more parameters than its method uses.
 fn reject_extra_params(method: &str, params: &[Value]) -> Result<(), String> {
     let params_max = match method {
-        "listupstreams" | "listreportedpubkeys" | "listclaims" | "freenonmemberquota" => 0,
-        "deleteclaim" | "revokeclaim" | "listinvitations" => 1,
+        "listupstreams" | "listreportedpubkeys" | "listclaims" => 0,
+        "deleteclaim" | "revokeclaim" | "listinvitations" | "freenonmemberquota" => 1,
         "listrecentevents" | "dismissreports" => 1,
         "createclaim" | "deleteeventsfrom" | "batch" => 3,
         _ => return check_params(method, params),

@@ -47,8 +47,10 @@ pub mod restore {
 }
 
 pub mod retention {
+    pub use crate::ingest::{LEFT_OUT, Ticket};
     pub use crate::upkeep::members::ContactLists;
     pub use crate::upkeep::retention::intake::Intake;
+    pub use crate::upkeep::retention::loads::{ImportLoad, load_problems};
     pub use crate::upkeep::retention::size_limit::{SizeUsage, fitting_limit, history_s};
     pub use crate::upkeep::retention::{Cause, Pass, Report, Slice, settle_arrivals};
 }

@@ -48,6 +48,9 @@ pub(crate) const USED_REQUESTS_FILE: &str = "admin-used.json";
 /// The file of the eviction journal.
 pub(crate) const EVICTION_FILE: &str = "eviction.json";
 
+/// What imports and mirrors have brought into a store with a size limit.
+pub(crate) const LOADS_FILE: &str = "loads.json";
+
 /// The format version that [`write_json`] writes. A file without a `version` field is version 1.
 const FILE_VERSION: u64 = 1;
 

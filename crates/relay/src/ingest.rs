@@ -60,9 +60,10 @@
 //! | `ingest/stages/admit.rs`, `ingest/checks/recheck.rs` | bans again, and the rules again if they have changed while the event was queued |
 //! | `ingest/checks/membership.rs` | the non-member quota, on a relay with members |
 //! | `ingest/throttle/daily_quota.rs` | the daily storage quota of the client's IP address, and the store's write budget |
+//! | `ingest/throttle/loads.rs` | how much history an import or a mirror may displace |
 //! | `store/write/decision.rs` | duplicates, newer versions, deletions, requests to vanish, expiration |
 //!
-//! Events from mirrors go through the same checks, except for the daily quota. A mirror's `trust`
+//! Events from mirrors go through the same checks, except for the daily quota and the budget. A mirror's `trust`
 //! setting skips signature verification and admits protected events, and `all_authors` lifts the
 //! membership requirement. Events from other cluster nodes skip the limits, the plugin, and all
 //! rules except retention, but are charged to the write budget and the non-member quota.
@@ -84,7 +85,7 @@ pub(crate) use checks::membership::MembershipCheck;
 pub use checks::precheck::EventGate;
 pub(crate) use checks::precheck::check_policy;
 pub(crate) use checks::recheck::PolicyVersion;
-pub(crate) use origin::{BackfillGuard, BatchOutcomes, Upstream, Verification};
+pub(crate) use origin::{BatchOutcomes, Upstream, Verification};
 pub(crate) use stages::admit::driver::{VerifierOutput, run as run_admitter};
 pub(crate) use stages::admit::file_growth::FileGrowth;
 pub(crate) use stages::admit::{AdmitterInput, AdmitterStage, Removals, ReorderBuffer};
@@ -99,6 +100,8 @@ pub(crate) use throttle::collector_pacer::CollectorPacer;
 pub(crate) use throttle::daily_quota::{
     BudgetSetup, DailyQuota, Established, StoreBudget, recipient,
 };
+pub(crate) use throttle::loads::{Charged, History, LoadSource, Loads, Overflow};
+pub use throttle::loads::{LEFT_OUT, Ticket};
 pub(crate) use throttle::non_member_quota::{Charge, NonMemberQuota, Permanence};
 pub(crate) use throttle::retention_brake::{RetentionBrake, ThrottleScope};
 pub(crate) use throttle::store_growth::{GrowthNotifier, growth_step_bytes};

@@ -9,7 +9,7 @@ pub(crate) mod problems;
 mod process;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder};
@@ -28,8 +28,6 @@ macro_rules! series {
             pub(crate) started: Instant,
             pub(crate) activity: Activity,
             pub(crate) problems: Problems,
-            /// Events rejected by a full store, for eviction to read. Prometheus counters can't be.
-            pub(crate) rejected_as_full: AtomicU64,
             /// A readable copy of `evicted_bytes`, which is raised before the events are removed.
             pub(crate) bytes_sent_to_eviction: AtomicU64,
             $($(#[doc = $help])+ pub(crate) $field: $series,)+
@@ -44,7 +42,6 @@ macro_rules! series {
                     started,
                     activity,
                     problems: Problems::default(),
-                    rejected_as_full: AtomicU64::new(0),
                     bytes_sent_to_eviction: AtomicU64::new(0),
                 }
             }
@@ -399,7 +396,6 @@ impl Metrics {
             self.class_counter(receipt.kind).increment(1);
         } else if let Err(reason) = outcome.clone().to_ok() {
             self.rejection_counter(reason.prefix).increment(1);
-            self.rejected_as_full.fetch_add((*outcome == Outcome::Full).into(), Ordering::Relaxed);
         }
         if let Some(at) = receipt.at {
             self.publish_seconds.record(now - at);

@@ -81,9 +81,9 @@ pub fn upload_warning(config: &Config, mirror: &Settings) -> Option<String> {
     Some(format!("only members may read this relay, and mirror {} {what}", mirror.name))
 }
 
-/// Returns a warning if the initial sync of the core's mirrors did not fit in its store.
-pub fn size_limit_warning(core: &Core) -> Option<String> {
-    core.app().initial_syncs.warning()
+/// Describes each load of a mirror that does not fit in the core's store.
+pub fn size_limit_warnings(core: &Core) -> Vec<String> {
+    core.app().load_warnings()
 }
 
 /// A canonical string of what a mirror syncs. Omits `since` and `until`, which may be relative.

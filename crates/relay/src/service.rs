@@ -376,8 +376,8 @@ impl<'a> Service<'a> {
             Request::Status => json!(self.status(relay)),
             Request::ConfigFile => json!(ActiveConfigFile::of(&self.setup.resolved)),
             Request::Admin(body) => relay.http.admin.handle_local(&body)?,
-            Request::Import { events, is_trusted } => {
-                json!(control::import(&relay.core, &events, is_trusted)?)
+            Request::Import { events, is_trusted, run } => {
+                json!(control::import(&relay.core, &events, is_trusted, run)?)
             }
             Request::Delete { seqs, archived, filters } => {
                 let seqs = seqs.into_iter().map(Seq).collect();

@@ -115,10 +115,11 @@ impl Lives {
         Self(Binaries::build(program))
     }
 
-    /// A random seed. A third select the bystander scenarios, and a sixth the rationing scenarios.
+    /// A random seed. A sixth each select the bystander, rationing and load scenarios.
     pub fn new_seed(nth: u64) -> u64 {
         let first = match nth % 6 {
-            0 | 3 => scenario::FIRST_BYSTANDER_SEED,
+            0 => scenario::FIRST_BYSTANDER_SEED,
+            3 => scenario::FIRST_LOAD_SEED,
             1 => scenario::FIRST_RATIONING_SEED,
             _ => 0,
         };

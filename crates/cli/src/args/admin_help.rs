@@ -12,7 +12,7 @@ const RELAY_METHODS: [(&str, &str, &str); 11] = [
         "RANGE [SINCE] [UNTIL]",
         "removes the events recently stored from an IP range",
     ),
-    ("freenonmemberquota", "", "removes events of the non-members who store the most"),
+    ("freenonmemberquota", "[SINCE]", "removes non-members' latest burst, or all since then"),
     ("listupstreams", "", "lists the mirrors' upstream relays and their states"),
     ("createclaim", "[CODE] [LIFETIME] [USES]", "creates an invitation; CODE is random by default"),
     ("listclaims", "", "lists the invite codes that are still valid"),

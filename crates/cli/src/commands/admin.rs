@@ -123,6 +123,13 @@ fn print_effects(method: &str, effects: &Value) -> anyhow::Result<()> {
         return terminal::print(format_args!("{members} members would be removed"));
     }
     terminal::print(format_args!("{} events would be removed", effects["events"]))?;
+    let date = |name: &str| jiff::Timestamp::from_second(effects[name].as_i64()?).ok();
+    if let Some((first, last)) = date("first_arrival").zip(date("last_arrival")) {
+        terminal::print(format_args!("they arrived between {first} and {last}"))?;
+    }
+    if let Some(note) = effects["note"].as_str() {
+        terminal::print(note)?;
+    }
     print_breakdown(effects)?;
     if let Some(codes @ 1..) = effects["invitations"].as_u64() {
         terminal::print(format_args!("{codes} invite codes would be closed"))?;
@@ -133,7 +140,7 @@ fn print_effects(method: &str, effects: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints a dry run's event counts by kind, author and exemption reason, where present.
+/// Prints a dry run's event counts by kind, recipient, author and exemption reason, where present.
 fn print_breakdown(effects: &Value) -> anyhow::Result<()> {
     let entries = |name: &str| effects[name].as_array().map_or(&[][..], Vec::as_slice);
     let print_row = |entry: &Value, label: &str| {
@@ -144,6 +151,9 @@ fn print_breakdown(effects: &Value) -> anyhow::Result<()> {
     };
     for entry in entries("kinds") {
         print_row(entry, &format!("of kind {}", entry["kind"]))?;
+    }
+    for entry in entries("recipients") {
+        print_row(entry, &format!("to {}", entry["pubkey"].as_str().unwrap_or_default()))?;
     }
     for entry in entries("authors") {
         print_row(entry, &format!("by {}", entry["pubkey"].as_str().unwrap_or_default()))?;

@@ -9,7 +9,7 @@ use zeolite_relay::cli::control::{
     AccessSummary, Audience, CollectorSummary, MirrorSummary, PolicyRefusal, Problem, RelayStatus,
     RunningRelay, Severity, UpstreamSummary,
 };
-use zeolite_relay::cli::retention::{SizeUsage, history_s};
+use zeolite_relay::cli::retention::{SizeUsage, history_s, load_problems};
 use zeolite_relay::cli::service::MirrorProcess;
 use zeolite_relay::config::Config;
 
@@ -37,13 +37,17 @@ pub(crate) fn run(is_json: bool, config: &Config) -> anyhow::Result<Exit> {
         Some(Err(error)) => Some(format!("unknown; the relay is busy: {error:#}")),
     };
     let config_drift = status.and_then(|status| config_drift(status, config));
+    let retention = config.rules().retention;
     let problems = match status {
         Some(status) => &status.problems,
-        None => &backup_status::problems(&config.db),
+        None if has_mirror => &backup_status::problems(&config.db),
+        None => {
+            let loads = load_problems(&config.db, retention.bytes_max);
+            &[backup_status::problems(&config.db), loads].concat()
+        }
     };
     let db = config.db.display().to_string();
     // Read errors are left for `check` and the relay's problems to explain.
-    let retention = config.rules().retention;
     let history_s = history_s(&store, &retention).unwrap_or_default();
     let size_limit = match (status, &mirror) {
         (Some(status), _) => status.size_limit,

@@ -104,6 +104,15 @@ impl RunOutcome {
         }
     }
 
+    /// Fails each mirror whose events the size limit has left out, also before it was restarted.
+    pub(super) fn report_left_out(&mut self) {
+        for mirror in &mut self.mirrors {
+            if let Some(finding) = Finding::left_out(mirror.summary.counts.left_out) {
+                mirror.add_finding(finding);
+            }
+        }
+    }
+
     pub(super) fn has_stopped_mirror(&self) -> bool {
         self.mirrors.iter().any(|mirror| mirror.summary.end == End::Stopped)
     }

@@ -7,7 +7,7 @@ use zeolite_mirror::{Progress, Settings, Target};
 use zeolite_relay::cli::data_dir::{check_served_rules, has_read_restrictions, is_for_members};
 use zeolite_relay::cli::service::{JobRequest, StoreLoan, UploadView};
 use zeolite_relay::config::Config;
-use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, size_limit_warning};
+use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, size_limit_warnings};
 use zeolite_relay::server::{Core, Role};
 
 use super::in_relay::{self, Writer};
@@ -51,6 +51,7 @@ impl RunContext<'_> {
             };
             earlier.iter().for_each(|earlier| ended.outcome.add_earlier(earlier));
             if is_final {
+                ended.outcome.report_left_out();
                 return Ok(ended);
             }
             self.note("a relay is starting on the store; the sync will continue in that relay");
@@ -83,6 +84,7 @@ impl RunContext<'_> {
             private.auth.members_only = true;
             warn_of_uploads(&private, &mirrors);
         }
+        let earlier_warnings = size_limit_warnings(&core);
         let stop = self.stop.child_token();
         if loan.is_some() {
             let (db, stop) = (config.db.clone(), stop.clone());
@@ -101,11 +103,11 @@ impl RunContext<'_> {
             source: RulesSource::of_command(self.cli, self.resolved),
             is_for_relay: self.cli.is_relay_command || has_read_restrictions(core.store()),
         };
-        let size_warning = size_limit_warning(&core);
+        let size_warnings = size_limit_warnings(&core);
         // Dropping the core commits pending writes, which must precede the summary.
         drop(core);
         drop(loan);
-        size_warning.iter().for_each(terminal::warn);
+        size_warnings.iter().filter(|it| !earlier_warnings.contains(it)).for_each(terminal::warn);
         Ok(FinishedRun { rules: Some(rules), ..ended? })
     }
 

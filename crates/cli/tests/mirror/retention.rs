@@ -85,7 +85,9 @@ fn initial_sync_that_does_not_fit_names_a_limit_that_does() {
     assert_eq!(mirror.ids(), ids_of(&events));
 
     let relay = mirror_of(&upstream.url, SIZE_LIMIT_CONFIG);
-    eventually("the relay warns", || relay.log().contains("initial sync does not fit"));
+    eventually("the relay warns", || {
+        relay.log().contains("which does not fit in store.events_bytes_max")
+    });
 }
 
 /// Notes of 10 kB, newest first, three a day. Most have their own author, as in a flood.
@@ -110,7 +112,7 @@ fn backfill_after_a_limit_or_rule_is_relaxed_is_not_rationed() {
     let upstream = Relay::start("");
     publish(&upstream.url, &events);
     let mut factory = Factory::new(2);
-    let denied: Vec<_> = (60..400).map(|author| factory.pubkey(author)).collect();
+    let denied: Vec<_> = (1..400).step_by(8).map(|author| factory.pubkey(author)).collect();
     for (strict, flags) in [
         ("store.events_bytes_max = '1 MiB'\n".to_owned(), ""),
         ("store.events_bytes_max = '1 MiB'\n".to_owned(), "--full"),
@@ -142,25 +144,57 @@ fn backfill_after_a_reload_raises_the_limit_is_not_rationed() {
 }
 
 #[test]
-fn flood_that_was_kept_out_stays_out_of_resyncs_and_backfills() {
+fn load_that_stops_fails_once_and_continues_only_with_full_or_a_higher_limit() {
     let history = notes_by_new_authors(80);
     let (mut factory, now) = (Factory::new(3), now());
-    let spam = |seconds| factory.draft(0).at(now - seconds).padded_to(50_000).build();
+    let spam = |seconds| factory.draft(0).at(now - seconds).padded_to(20_000).build();
     let flood: Vec<_> = (0..100).map(spam).collect();
     let upstream = Relay::start("");
     let mirror = Mirror::new();
-    for (events, flags) in [
-        (&history[..], "1MiB"),
-        (&flood, "1MiB"),
-        (&[], "1MiB --full"),
-        (&[], "2MiB"),
-        (&[], "2MiB --full"),
+    // Each step has the exit code, the history that stays, and whether `status` warns.
+    for (events, flags, code, kept_min, warns) in [
+        (&history[..], "1MiB", 0, 80, false),
+        (&flood, "1MiB --quiet", 1, 60, true),
+        (&[], "1MiB", 0, 60, true),
+        (&[], "1MiB --full", 1, 40, true),
+        (&[], "4MiB", 0, 80, false),
     ] {
         publish(&upstream.url, events);
-        mirror.run(&upstream.url, &format!("--once --set store.events_bytes_max={flags}"));
-        assert!(mirror.ids().is_superset(&ids_of(&history[..55])), "{flags}");
-        assert!(mirror.ids().intersection(&ids_of(&flood)).count() < 15, "{flags}");
+        let of_flood =
+            if code == 0 && warns { Some(&mirror.ids() & &ids_of(&flood)) } else { None };
+        let line = format!("--db db --from {} --once", upstream.url);
+        let run = mirror.0.run(&format!("{line} --set store.events_bytes_max={flags}"));
+        assert_eq!(run.code, code, "{flags}: {run:?}");
+        assert_eq!(run.stderr.contains("warning: mirror"), code == 1, "{flags}: {run:?}");
+        assert!(mirror.ids().is_superset(&ids_of(&history[..kept_min])), "{flags}");
+        assert!(of_flood.is_none_or(|before| before == &mirror.ids() & &ids_of(&flood)));
+        let status = mirror.try_relay("status --db db").stdout;
+        assert_eq!(status.contains(&format!("from {}", upstream.url)), warns, "{flags}: {status}");
     }
+    assert_eq!(mirror.ids().len(), 180);
+}
+
+#[test]
+fn tables_that_begin_together_share_one_quarter() {
+    let history = notes_by_new_authors(40);
+    let upstreams = [10, 11, 12].map(|seed| {
+        let (mut factory, upstream) = (Factory::new(seed), Relay::start(""));
+        let note = |seconds| factory.draft(0).at(now() - seconds).padded_to(10_000).build();
+        publish(&upstream.url, &Vec::from_iter((0..90).map(note)));
+        upstream
+    });
+    let relay = Relay::start(SIZE_LIMIT_CONFIG);
+    publish(&relay.url, &history);
+    let table = |(nth, upstream): (usize, &Relay)| {
+        format!("[[mirror]]\nname = 'up{nth}'\nurl = '{}'\n", upstream.url)
+    };
+    let tables = String::from_iter(upstreams.iter().enumerate().map(table));
+    relay.reload_with(&format!("{SIZE_LIMIT_CONFIG}{tables}"));
+    (0..3).for_each(|nth| {
+        relay.await_metric(&format!("zeolite_mirror_live{{mirror=\"up{nth}\"}}"), 1)
+    });
+    eventually("the store fits", || relay.metric("zeolite_stored_bytes") <= 1 << 20);
+    assert!(ids_at(&relay.url).is_superset(&ids_of(&history[..30])));
 }
 
 #[test]

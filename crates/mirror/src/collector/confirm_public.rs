@@ -135,8 +135,4 @@ impl<S: LocalStore> LocalStore for ConfirmingStore<S> {
     fn horizon(&self) -> Option<Horizon> {
         self.store.horizon()
     }
-
-    fn begin_backfill(&self) -> Option<Box<dyn Send>> {
-        self.store.begin_backfill()
-    }
 }

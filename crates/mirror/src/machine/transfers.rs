@@ -404,6 +404,7 @@ impl Transfers {
             self.ledger.mark(&event.id, Mark::Skipped);
             self.postponed.get_or_insert((text, 0)).1 += 1;
         } else if limit == Some(StorageLimit::Budget) {
+            self.counts.left_out += 1;
             self.ledger.mark_over_budget(event, &text, wall);
         } else if limit == Some(StorageLimit::Retention) && self.horizon.is_some() {
             // The horizon shows when the rules change, so no sample is needed.

@@ -104,13 +104,7 @@ pub trait LocalStore: Send + Sync + 'static {
     /// Durably adds these kinds of application data to [`Self::private_kinds`]. Blocks.
     fn keep_app_data_private(&self, _kinds: &BTreeSet<Kind>) {}
 
-    /// Called before submitting history that the store used to reject. The result is dropped once those
-    /// events have their outcomes.
-    fn begin_backfill(&self) -> Option<Box<dyn Send>> {
-        None
-    }
-
-    /// Called when a mirror finishes its first catch-up after starting.
+    /// Called when a run has finished its catch-up, and every second while the mirror is live.
     fn on_caught_up(&self) {}
 
     /// Returns a handle for one upstream's events, if the store distinguishes sources. A store that
@@ -169,7 +163,7 @@ pub(super) struct StoreWorker<S> {
     pub store: Arc<S>,
     filter: Filter,
     results: mpsc::UnboundedSender<Input>,
-    submissions: mpsc::UnboundedSender<Submission>,
+    submissions: mpsc::UnboundedSender<Vec<Event>>,
     /// The sender for new local events, handed to the store on `Effect::FollowLocal`.
     followed: Option<mpsc::Sender<Vec<Event>>>,
     /// The current NIP-77 reconciliation, once its set has been built.
@@ -177,9 +171,6 @@ pub(super) struct StoreWorker<S> {
     pool: Option<Pool>,
     copy_recorder: Option<CopyRecorder>,
 }
-
-/// Events to store, and the result of [`LocalStore::begin_backfill`].
-type Submission = (Vec<Event>, Option<Box<dyn Send>>);
 
 struct Comparison {
     set: LocalSet,
@@ -216,15 +207,14 @@ impl<S: LocalStore> StoreWorker<S> {
         Self { pool, copy_recorder, ..self }
     }
 
-    pub(super) fn execute(&mut self, effect: Effect, is_backfilling: bool) {
+    pub(super) fn execute(&mut self, effect: Effect) {
         match effect {
             Effect::Ingest(events) => {
                 if let Some(copy_recorder) = &self.copy_recorder {
                     copy_recorder.record_ids(&events.iter().map(Event::id).collect::<Vec<_>>());
                 }
-                let backfill = is_backfilling.then(|| self.store.begin_backfill()).flatten();
                 // A runtime that shuts down may cancel the submitting task before this one.
-                if let Err(SendError((events, _))) = self.submissions.send((events, backfill)) {
+                if let Err(SendError(events)) = self.submissions.send(events) {
                     let failed = events.iter().map(|event| (event.id(), Outcome::Failed));
                     _ = self.results.send(Input::Ingested(failed.collect()));
                 }
@@ -353,11 +343,11 @@ impl Comparison {
 /// Submits batches sequentially to preserve event order, but awaits their outcomes concurrently.
 async fn submit_in_order<S: LocalStore>(
     store: Arc<S>,
-    mut submitted: mpsc::UnboundedReceiver<Submission>,
+    mut submitted: mpsc::UnboundedReceiver<Vec<Event>>,
     results: mpsc::UnboundedSender<Input>,
     mut access_check: Option<AnonymousAccessCheck>,
 ) {
-    while let Some((mut events, backfill)) = submitted.recv().await {
+    while let Some(mut events) = submitted.recv().await {
         let mut skipped = Skipped::new();
         if let Some(check) = &mut access_check {
             skipped = Box::pin(check.run(&store, &events)).await;
@@ -370,7 +360,6 @@ async fn submit_in_order<S: LocalStore>(
         let results = results.clone();
         tokio::spawn(async move {
             let mut outcomes = outcomes.await.into_iter();
-            drop(backfill);
             let with_outcome =
                 |id| Some((id, skipped.get(&id).cloned().or_else(|| outcomes.next())?));
             _ = results.send(Input::Ingested(ids.into_iter().map_while(with_outcome).collect()));

@@ -468,7 +468,7 @@ impl<S: LocalStore> Worker<S> {
             Effect::Finished(summary) => self.summary = Some(*summary),
             effect => {
                 if let Some(store) = &mut self.store {
-                    store.execute(effect, self.machine.is_backfilling());
+                    store.execute(effect);
                 }
             }
         }

@@ -69,9 +69,11 @@ fn flood_is_downloaded_once_and_other_events_of_its_dates_still_arrive() {
 }
 
 #[test]
-fn backfill_brings_no_flood_until_the_size_limit_is_removed() {
+fn backfill_brings_what_was_left_out_only_once_the_size_limit_is_raised() {
     let flood = flood(300, 30 * DAY_S);
-    for mode in [Mode::Auto, Mode::Req] {
+    for (mode, raised) in
+        [(Mode::Auto, size_limit(9)), (Mode::Req, size_limit(9)), (Mode::Auto, Arc::default())]
+    {
         let rng = &mut TestRng::seed_from_u64(1);
         let mut simulator = flooded(Settings { mode, ..once() }, &flood, rng);
         let store = &mut simulator.local.store;
@@ -81,11 +83,11 @@ fn backfill_brings_no_flood_until_the_size_limit_is_removed() {
         run_on(1, &mut simulator);
         assert!(simulator.stored() < 12);
 
-        (simulator.local.store.retention, simulator.local.store.watermark) = (size_limit(9), None);
+        (simulator.local.store.retention, simulator.local.store.watermark) = (size_limit(1), None);
         (2..12).for_each(|day| run_on(day, &mut simulator));
         assert_eq!(simulator.stored(), 50, "{mode:?}");
 
-        simulator.local.store.retention = Arc::default();
+        simulator.local.store.retention = raised;
         run_on(12, &mut simulator);
         assert_eq!(simulator.stored(), 350, "{mode:?}");
     }

@@ -143,7 +143,7 @@ fn change_under_a_size_limit(simulator: &mut Simulator<'_>, events: &[Event]) {
         1 => local.store.over_quota = ids(events.iter().filter(|_| rng.random_ratio(9, 10))),
         _ => {}
     }
-    Arc::make_mut(&mut local.store.retention).bytes_max = Some(rng.random_range(1..9));
+    Arc::make_mut(&mut local.store.retention).bytes_max = Some(1);
 }
 
 fn check_healing(flood: &[Event], change: fn(&mut Simulator<'_>, &[Event]), rng: &mut TestRng) {

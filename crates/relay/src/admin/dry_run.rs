@@ -37,7 +37,7 @@ impl Admin {
             Some("deleteeventsfrom") => {
                 Ok(self.select_events_from(params).map_err(error_chain)?.describe())
             }
-            Some("freenonmemberquota") => self.preview_freeing_quota().map_err(error_chain),
+            Some("freenonmemberquota") => self.preview_freeing_quota(params).map_err(error_chain),
             Some(method) if invite_codes::METHODS.contains(&method) => {
                 Ok(json!({ "events": 0, "connections": 0 }))
             }

@@ -9,6 +9,7 @@ use zeolite_policy::Network;
 use zeolite_settings::read;
 use zeolite_store::note_removal;
 
+pub(super) use self::selection::{read_time, top_by_count};
 use super::usage::client_ip_range;
 use super::{Admin, Caller, Reply};
 use crate::conn::log::shorten;

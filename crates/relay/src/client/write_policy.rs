@@ -31,7 +31,7 @@ impl ConnReader<'_> {
             return Err(Reason::blocked(text));
         }
         policy.judge_group_request(event)?;
-        check_policy(&policy, &self.app.store, event, clock::steady(), || self.conn.auth.viewer())
+        check_policy(&policy, event, clock::steady())
     }
 
     /// Checks an event whose signing key does not identify its sender, such as a gift wrap.

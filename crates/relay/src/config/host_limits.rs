@@ -75,7 +75,7 @@ pub(crate) fn disk_warning(config: &Config, store: &Store) -> Option<String> {
     (limit.saturating_add(limit / STORE_OVERHEAD_DIVISOR) > capacity_bytes).then(|| {
         let mut warning = format!(
             "store.events_bytes_max is {} MiB, and {bound} has room for a store of {} MiB: the relay \
-             will keep less history than the limit allows",
+             will reject events before it reaches the limit",
             limit / MIB,
             capacity_bytes / MIB,
         );

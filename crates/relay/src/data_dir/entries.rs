@@ -6,8 +6,8 @@ use zeolite_store::DATA_FILE;
 
 use super::restore::origin;
 use super::{
-    EVICTION_FILE, USED_REQUESTS_FILE, access, backup_copies, backup_status, crash_marker,
-    invitations, non_member_file, policy, relay_key, watermark_file,
+    EVICTION_FILE, LOADS_FILE, USED_REQUESTS_FILE, access, backup_copies, backup_status,
+    crash_marker, invitations, non_member_file, policy, relay_key, watermark_file,
 };
 
 /// The directory of `zeolite-db` consumer cursors.
@@ -42,7 +42,7 @@ pub(super) enum Class {
 }
 
 /// A trailing `*` matches any suffix. A test compares this with `docs/internals/store-format.md`.
-const ENTRIES: [(&str, Class); 31] = [
+const ENTRIES: [(&str, Class); 32] = [
     (DATA_FILE, Class::Data),
     (MIRRORS_DIR, Class::Positions),
     (CONSUMERS_DIR, Class::Positions),
@@ -57,6 +57,7 @@ const ENTRIES: [(&str, Class); 31] = [
     (relay_key::FILE, Class::Identity),
     (backup_copies::DIR, Class::State),
     (EVICTION_FILE, Class::State),
+    (LOADS_FILE, Class::State),
     (non_member_file::FILE, Class::State),
     (PUBLIC_IDS_FILE, Class::State),
     (origin::FILE, Class::State),

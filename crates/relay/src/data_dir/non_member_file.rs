@@ -1,8 +1,8 @@
 //! The file that lists the stored events sent by non-members. An event's author doesn't reveal
 //! this, because members also sign gift wraps and group messages with one-time keys.
 //!
-//! Each line holds an event id and its [`SenderGroup`], in hex, and `q` if it counts toward the
-//! quota. Unlisted events count as members', so losing a line or the file evicts nothing, and appends
+//! Each line holds an event id and its [`SenderGroup`], in hex, then `q` if it counts toward the quota,
+//! and the Unix time of its arrival. Unlisted events count as members', so losing a line or the file evicts nothing, and appends
 //! need no fsync.
 
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
-use zeolite_proto::EventId;
+use zeolite_proto::{EventId, Timestamp};
 use zeolite_store::inherit_owner;
 
 use crate::data_dir::write_temp_file;
@@ -22,7 +22,7 @@ pub(crate) const FILE: &str = "strangers.txt";
 
 const FIRST_LINE: &str = "version 1\n";
 
-const COUNTED: &str = " q";
+const COUNTED: &str = "q";
 
 /// One of 256 hash buckets of senders. Each bucket has its own share of the quota.
 /// Millions of IP addresses share each bucket, so the file doesn't reveal who sent a gift wrap.
@@ -49,6 +49,8 @@ pub(crate) struct Entry {
     /// False for the events of release 0.2.4 and earlier. Their quota evicted to make space, so it
     /// may be full, and counting them would reject every message after the upgrade.
     pub(crate) is_counted: bool,
+    /// `None` for the events of release 0.3.0 and earlier.
+    pub(crate) arrived_at: Option<Timestamp>,
 }
 
 /// Reads the file's entries, skipping corrupt lines and duplicate ids.
@@ -139,20 +141,24 @@ fn append(path: &Path, entries: &[Entry]) -> io::Result<()> {
 
 fn format_lines(entries: &[Entry]) -> String {
     let mut text = String::new();
-    for Entry { id, group, is_counted } in entries {
-        let suffix = if *is_counted { COUNTED } else { "" };
+    for Entry { id, group, is_counted, arrived_at } in entries {
+        let suffix = match (is_counted, arrived_at) {
+            (false, _) => String::new(),
+            (true, None) => format!(" {COUNTED}"),
+            (true, Some(Timestamp(time))) => format!(" {COUNTED} {time}"),
+        };
         writeln!(text, "{id} {:02x}{suffix}", group.0).expect("a string takes any text");
     }
     text
 }
 
 fn parse(line: &str) -> Option<Entry> {
-    let counted = line.strip_suffix(COUNTED);
-    let (id, group) = counted.unwrap_or(line).split_once(' ')?;
+    let mut fields = line.split(' ');
     Some(Entry {
-        is_counted: counted.is_some(),
-        id: EventId::from_hex(id).ok()?,
-        group: SenderGroup(u8::from_str_radix(group, 16).ok()?),
+        id: EventId::from_hex(fields.next()?).ok()?,
+        group: SenderGroup(u8::from_str_radix(fields.next()?, 16).ok()?),
+        is_counted: fields.next() == Some(COUNTED),
+        arrived_at: fields.next().and_then(|time| time.parse().ok()).map(Timestamp),
     })
 }
 
@@ -170,6 +176,7 @@ mod tests {
             id: EventId([byte; 32]),
             group: SenderGroup(0),
             is_counted: true,
+            arrived_at: Some(Timestamp(7)),
         });
         let file = NonMemberFile::new(dir.path());
         file.append(&[gone, kept]);
@@ -185,10 +192,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
         for_seeds(30, |rng| {
-            let mut random = || Entry {
-                id: EventId(rng.random()),
-                group: SenderGroup(rng.random()),
-                is_counted: rng.random(),
+            let mut random = || {
+                let is_counted = rng.random();
+                let has_time = is_counted && rng.random();
+                Entry {
+                    id: EventId(rng.random()),
+                    group: SenderGroup(rng.random()),
+                    is_counted,
+                    arrived_at: has_time.then(|| Timestamp(rng.random())),
+                }
             };
             let entries: Vec<_> = (0..20).map(|_| random()).collect();
             let file = NonMemberFile::new(dir.path());

@@ -33,8 +33,8 @@ use super::entries::{CONSUMERS_DIR, MIRRORS_DIR, PUBLIC_IDS_FILE};
 use super::invitations::SavedLedger;
 use super::policy::{PolicyState, SavedModeration};
 use super::{
-    EVICTION_FILE, FilesCopy, access, backup_copies, invitations, non_member_file, read_file,
-    relay_key, replace_file,
+    EVICTION_FILE, FilesCopy, LOADS_FILE, access, backup_copies, invitations, non_member_file,
+    read_file, relay_key, replace_file,
 };
 use crate::config::Config;
 use crate::system::clock::now_ms;
@@ -281,9 +281,11 @@ impl StateFiles {
     pub fn keep_current_positions(&self, same_through: Seq) -> anyhow::Result<()> {
         remove_if_present(&self.staging.join(CONSUMERS_DIR))?;
         FilesCopy::for_repair(&self.db, same_through)?.write_cursors(&self.staging)?;
-        match read_file(&self.db, EVICTION_FILE) {
-            Ok(Some(state)) => replace_file(&self.staging, EVICTION_FILE, &state)?,
-            _ => remove_if_present(&self.staging.join(EVICTION_FILE))?,
+        for name in [EVICTION_FILE, LOADS_FILE] {
+            match read_file(&self.db, name) {
+                Ok(Some(state)) => replace_file(&self.staging, name, &state)?,
+                _ => remove_if_present(&self.staging.join(name))?,
+            }
         }
         Ok(())
     }

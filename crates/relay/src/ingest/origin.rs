@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeolite_plugin::PluginSource;
 use zeolite_policy::{Policy, client_group};
@@ -13,6 +12,7 @@ use zeolite_websocket::push_text;
 use super::checks::recheck::PolicyVersion;
 use super::stages::queue::InFlight;
 use super::stages::replicate::HeldResponse;
+use super::throttle::loads::LoadSource;
 use crate::conn::send_buffer::Flush;
 use crate::conn::{Conn, ConnId, SignatureStreak};
 use crate::data_dir::non_member_file::SenderGroup;
@@ -99,21 +99,13 @@ pub(crate) struct Upstream {
     kind: UpstreamKind,
     /// Empty for an import.
     url: Arc<str>,
-    /// Identifies the upstream in saved state, since its URL may contain a secret.
-    pub(super) url_hash: u64,
-    /// Each [`BackfillGuard`] holds a clone.
-    backfills: Arc<()>,
+    /// Set for a mirror or an import. Cluster nodes and the relay's own events are no loads.
+    load_source: Option<LoadSource>,
     signatures: SignatureStreak,
     /// Whether its events are exempt from `policy.authors_only` and the non-member quota.
     admits_all_authors: bool,
     /// The mirror's name if `policy.plugin` checks its events, or `None` if they skip the plugin.
     plugin_label: Option<Arc<str>>,
-}
-
-/// While this exists, the upstream's events are history that the operator has asked for, so the
-/// write budget does not ration them.
-pub(crate) struct BackfillGuard {
-    _counted: Arc<()>,
 }
 
 #[derive(PartialEq)]
@@ -178,24 +170,22 @@ impl Upstream {
     }
 
     fn new(kind: UpstreamKind, url: &str) -> Self {
-        let digest = Sha256::digest(url);
         Self {
             kind,
             url: url.into(),
-            url_hash: u64::from_be_bytes(std::array::from_fn(|at| digest[at])),
-            backfills: Arc::default(),
+            load_source: None,
             signatures: SignatureStreak::default(),
             admits_all_authors: false,
             plugin_label: None,
         }
     }
 
-    pub(crate) fn begin_backfill(&self) -> BackfillGuard {
-        BackfillGuard { _counted: Arc::clone(&self.backfills) }
+    pub(crate) fn with_load_source(self, load_source: Option<LoadSource>) -> Self {
+        Self { load_source, ..self }
     }
 
-    pub(super) fn is_backfilling(&self) -> bool {
-        Arc::strong_count(&self.backfills) > 1
+    pub(crate) fn load_source(&self) -> Option<&LoadSource> {
+        self.load_source.as_ref()
     }
 
     pub(crate) fn is_node(&self) -> bool {
@@ -322,6 +312,18 @@ impl Origin {
 
     pub(crate) fn is_import(&self) -> bool {
         matches!(&self.source, Source::Mirror(batch, _) if batch.upstream.kind == UpstreamKind::Import)
+    }
+
+    /// Whether the policy decides which authors this sender may publish for.
+    pub(crate) fn needs_write_access(&self, policy: &Policy) -> bool {
+        let Source::Mirror(batch, _) = &self.source else { return true };
+        let is_open = batch.upstream.admits_all_authors && policy.rules.authors_only;
+        !(is_open || self.is_import() || self.is_from_node())
+    }
+
+    pub(crate) fn load_source(&self) -> Option<&LoadSource> {
+        let Source::Mirror(batch, _) = &self.source else { return None };
+        batch.upstream.load_source()
     }
 
     /// When another node admitted the event.

@@ -82,7 +82,7 @@ pub struct JobResult {
     /// [`End::Stopped`] if either the caller or the relay has stopped the job.
     pub end: End,
     pub progress: Progress,
-    /// Set if the job's initial sync does not fit in the store.
+    /// Set if what the job has brought does not fit in the store.
     pub size_warning: Option<String>,
 }
 
@@ -156,8 +156,10 @@ impl Job {
     /// Runs the mirror until it ends, and then until its events are on disk.
     pub(crate) async fn run(self) -> JobResult {
         let Self { status, process, privacy, stop, mirror, link, store, budget, .. } = self;
-        let size_warning = || link.borrow().lease.as_ref()?.app.initial_syncs.warning();
-        let earlier_warning = size_warning();
+        let size_warnings = || {
+            link.borrow().lease.as_ref().map(|lease| lease.app.load_warnings()).unwrap_or_default()
+        };
+        let earlier_warnings = size_warnings();
         let name = &status.settings.name;
         tracing::info!(mirror = %name, process, "a mirror job has started");
         let Summary { mut end, counts } = match budget {
@@ -187,7 +189,7 @@ impl Job {
         }
         let (stored, sent) = (progress.counts.stored, progress.counts.sent);
         tracing::info!(mirror = %name, process, %end, stored, sent, "a mirror job has ended");
-        let size_warning = size_warning().filter(|it| Some(it) != earlier_warning.as_ref());
+        let size_warning = size_warnings().into_iter().find(|it| !earlier_warnings.contains(it));
         JobResult { end, progress, size_warning }
     }
 }

@@ -1,7 +1,7 @@
 //! This relay's store as the local side of a mirror. Mirrored events obey the same rules as those of
 //! clients, and reach live subscribers in the same way.
 
-mod initial_sync;
+mod load;
 mod submit_paced;
 mod submit_through_plugin;
 
@@ -22,18 +22,19 @@ use zeolite_proto::{
 use zeolite_session::Publisher;
 use zeolite_store::{ReadError, Store};
 
-use self::initial_sync::{InitialBatch, InitialSync};
+use self::load::MirrorRun;
 use super::core_link::{CoreLink, Leases};
 use super::{UploadView, upload_feed};
 use crate::config::Config;
 use crate::data_dir::access::{self, app_data};
 use crate::ingest::plugin::MirrorPlugin;
-use crate::ingest::{BatchOutcomes, EventGate, Upstream, Verification};
+use crate::ingest::{BatchOutcomes, EventGate, LoadSource, Upstream, Verification};
 use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, PLUGIN_CHUNKS_QUEUED_MAX};
 use crate::server::{AppState, Core, InheritedState};
 use crate::system::clock;
 use crate::system::signature::EventVerifier;
 use crate::upkeep::members::await_current_members;
+use crate::upkeep::retention::{ImportGuard, Journal};
 
 /// A relay core as a mirror's local side. Downloaded events go through its ingest pipeline.
 #[derive(Clone)]
@@ -57,8 +58,8 @@ pub struct MirroredStore {
     plugin: Option<Arc<MirrorPlugin>>,
     /// Limits the chunks queued for a relay's `policy.plugin`, if it applies to this mirror.
     plugin_queue_permits: Option<Arc<Semaphore>>,
-    /// Tracks the initial sync. `None` when the upstream is another cluster node.
-    initial_sync: Option<Arc<InitialSync>>,
+    /// `None` when the upstream is another cluster node.
+    run: Option<Arc<MirrorRun>>,
     authenticated_kinds: Option<Arc<BTreeSet<Kind>>>,
     /// A reload that changes this restarts the mirror.
     upload_view: UploadView,
@@ -70,7 +71,8 @@ struct SubmittedBatch {
     rejections: Vec<Option<Outcome>>,
     /// The pending outcomes of the queued events.
     queued_outcomes: BatchOutcomes,
-    initial: Option<InitialBatch>,
+    /// Set during an initial sync, whose authors count as regular users, as those of an import do.
+    import: Option<ImportGuard>,
 }
 
 impl MirroredStore {
@@ -83,8 +85,15 @@ impl MirroredStore {
         let yields = mirror.is_collector() && core.role().is_relay();
         let upstream = if yields { Upstream::collected(url) } else { Upstream::relay(url) };
         let plugin_label = mirror.down_plugin.is_none().then_some(mirror.name.as_str());
-        let upstream =
-            upstream.with_all_authors(mirror.all_authors).with_plugin_label(plugin_label);
+        let run = MirrorRun::new(mirror);
+        let source = run.source(&mirror.url);
+        if mirror.dir.is_down() && !mirror.dry_run {
+            run.prepare(core.app(), &source);
+        }
+        let upstream = upstream
+            .with_all_authors(mirror.all_authors)
+            .with_plugin_label(plugin_label)
+            .with_load_source(Some(source));
         let plugin = MirrorPlugin::of(mirror, Arc::clone(&core.inherited().policy_refusals));
         let is_bounded = upstream.uses_plugin() && core.role().is_relay();
         let authenticated_kinds = if core.role().is_relay() {
@@ -106,7 +115,7 @@ impl MirroredStore {
             plugin: plugin.map(Arc::new),
             plugin_queue_permits: is_bounded
                 .then(|| Arc::new(Semaphore::new(PLUGIN_CHUNKS_QUEUED_MAX))),
-            initial_sync: Some(Arc::new(InitialSync::new(mirror))),
+            run: Some(Arc::new(run)),
             ..Self::with_upstream(core, upstream, mirror.trust)
         }
     }
@@ -125,7 +134,7 @@ impl MirroredStore {
             down_plugin: None,
             plugin: None,
             plugin_queue_permits: None,
-            initial_sync: None,
+            run: None,
             authenticated_kinds: None,
             upload_view: UploadView::unrestricted(),
         }
@@ -172,16 +181,13 @@ impl MirroredStore {
         }
         let count = events.len();
         async move {
-            let Some(SubmittedBatch { rejections, queued_outcomes, initial }) = submitted else {
+            let Some(SubmittedBatch { rejections, queued_outcomes, import }) = submitted else {
                 return vec![Outcome::Failed; count];
             };
             // If the outcomes never arrive, report the queued events as failed.
-            let outcomes =
-                merge_outcomes(rejections, queued_outcomes.all().await.unwrap_or_default());
-            if let Some(batch) = initial {
-                batch.end(&outcomes);
-            }
-            outcomes
+            let queued_outcomes = queued_outcomes.all().await.unwrap_or_default();
+            drop(import);
+            merge_outcomes(rejections, queued_outcomes)
         }
     }
 
@@ -217,7 +223,7 @@ impl MirroredStore {
         if self.upstream.admits_all_authors() && policy.rules.authors_only {
             policy = Arc::new(policy.without_authors_only());
         }
-        let gate = |publisher| EventGate::new(config, publisher).with_policy(&policy, &self.store);
+        let gate = |publisher| EventGate::new(config, publisher).before_admitter(&policy);
         let (carrier_gate, trusted_gate) = (gate(Publisher::Carrier), gate(Publisher::Trusted));
         let keeps_protected = self.is_trusted || self.keeps_protected(config);
         let mut rejections = Vec::with_capacity(events.len());
@@ -244,12 +250,31 @@ impl MirroredStore {
         }
         let verification =
             verification.select((0..events.len()).filter(|at| rejections[*at].is_none()));
-        let sync = self.initial_sync.as_ref();
-        let initial = sync
-            .and_then(|sync| sync.begin_batch(app, &self.upstream, &policy, events, &rejections));
+        let import = self.prepare_load(app, events, &rejections);
         let queued_outcomes =
             app.ingest.submit_mirrored(accepted, verification, &self.upstream, admitted_at).await;
-        SubmittedBatch { rejections, queued_outcomes, initial }
+        SubmittedBatch { rejections, queued_outcomes, import }
+    }
+
+    fn run_and_source(&self) -> Option<(&MirrorRun, &LoadSource)> {
+        self.run.as_deref().zip(self.upstream.load_source())
+    }
+
+    /// Returns a guard during the initial sync. `rejections` has one entry per event.
+    fn prepare_load(
+        &self,
+        app: &AppState,
+        events: &[Event],
+        rejections: &[Option<Outcome>],
+    ) -> Option<ImportGuard> {
+        let (run, source) = self.run_and_source()?;
+        let loads = run.prepare(app, source)?;
+        for (event, rejection) in events.iter().zip(rejections) {
+            if rejection.as_ref().and_then(Outcome::limit) == Some(StorageLimit::Retention) {
+                loads.record_too_old(source, event.view());
+            }
+        }
+        app.journal.as_ref().filter(|_| loads.is_initial_sync(source)).map(Journal::begin_import)
     }
 }
 
@@ -337,11 +362,12 @@ impl LocalStore for MirroredStore {
     }
 
     fn horizon(&self) -> Option<Horizon> {
-        let initial_sync = self.initial_sync.as_ref()?;
+        let (_, source) = self.run_and_source()?;
         let link = self.link.borrow();
         let app = &link.lease.as_ref()?.app;
         // An initial sync sees all that doesn't fit, so that it can name a limit that would.
-        let watermark = app.policy.current().watermark.filter(|_| !initial_sync.is_running(app));
+        let is_initial_sync = app.loads.as_ref().is_some_and(|it| it.is_initial_sync(source));
+        let watermark = app.policy.current().watermark.filter(|_| !is_initial_sync);
         Some(Horizon::new(Arc::clone(&link.rules.retention), watermark))
     }
 
@@ -386,22 +412,17 @@ impl LocalStore for MirroredStore {
         self.authenticated_kinds.as_deref().cloned()
     }
 
-    fn begin_backfill(&self) -> Option<Box<dyn Send>> {
-        let journal = self.link.borrow().lease.as_ref()?.app.journal.clone()?;
-        Some(Box::new((journal.begin_backfill()?, self.upstream.begin_backfill())))
-    }
-
     fn on_caught_up(&self) {
-        if let Some(sync) = &self.initial_sync {
-            sync.end(
-                self.link.borrow().lease.as_ref().and_then(|lease| lease.app.journal.as_deref()),
-            );
+        let lease = self.link.borrow().lease.clone();
+        if let Some(((run, source), lease)) = self.run_and_source().zip(lease) {
+            run.on_caught_up(&lease.app, source);
         }
     }
 
     fn for_upstream(&self, url: &RelayAddress, is_trusted: bool) -> Option<Self> {
+        let source = self.run.as_ref().map(|run| run.source(url));
         Some(Self {
-            upstream: Arc::new(self.upstream.sibling(url.url())),
+            upstream: Arc::new(self.upstream.sibling(url.url()).with_load_source(source)),
             is_trusted,
             ..self.clone()
         })

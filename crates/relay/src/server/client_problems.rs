@@ -5,10 +5,27 @@ use std::time::{Duration, Instant};
 
 use super::AppState;
 use crate::ingest::{DailyQuota, StoreBudget};
+use crate::limits::SIZE_LIMIT_OVERSHOOT_DIVISOR;
 use crate::metrics::problems::Condition;
-use crate::upkeep::retention::size_limit::limit_setting;
+use crate::upkeep::retention::size_limit::{SizeUsage, limit_setting};
 
-pub(super) async fn run(app: Arc<AppState>, daily_quota: Option<Arc<DailyQuota>>) {
+/// How long a store that started far over its size limit is reported.
+const EXCESS_REPORT_TIME: Duration = Duration::from_secs(600);
+
+/// Call this before retention starts, and then spawn the result.
+pub(super) fn run(
+    app: Arc<AppState>,
+    daily_quota: Option<Arc<DailyQuota>>,
+) -> impl Future<Output = ()> {
+    // Further over its limit than a running relay lets it get, as it is after the limit was lowered.
+    let excess = SizeUsage::current(&app.store, &app.policy, &app.metrics)
+        .filter(|it| it.used_bytes > it.bytes_max + it.bytes_max / SIZE_LIMIT_OVERSHOOT_DIVISOR)
+        .and_then(|usage| usage.excess_warning());
+    report(app, daily_quota, excess)
+}
+
+async fn report(app: Arc<AppState>, daily_quota: Option<Arc<DailyQuota>>, excess: Option<String>) {
+    let start = Instant::now();
     loop {
         let now = Instant::now();
         let by_quota = daily_quota.as_ref().and_then(|quota| quota.rejections(now));
@@ -19,6 +36,8 @@ pub(super) async fn run(app: Arc<AppState>, daily_quota: Option<Arc<DailyQuota>>
         let shortfall = budget.and_then(StoreBudget::shortfall);
         let describe = |(text, bytes)| format!("{text}; {} would fit them", limit_setting(bytes));
         problems.set(Condition::WriteBudgetSpent, shortfall.map(describe));
+        let excess = excess.clone().filter(|_| now - start < EXCESS_REPORT_TIME);
+        problems.set(Condition::SizeLimitTooLow, excess.into_iter().chain(app.load_warnings()));
         let hiding = app.clients.hidden.tick(now).into_iter();
         problems
             .set(Condition::ProxyHidesClients, hiding.chain(lockouts.untrusted_proxy.tick(now)));

@@ -23,9 +23,11 @@ use crate::conn::rate_limits::Clients;
 use crate::conn::registry::Registry;
 use crate::conn::send_buffer::BufferLimits;
 use crate::conn::usage::UsageTracking;
+use crate::data_dir::LOADS_FILE;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::{
-    CollectorPacer, Ingest, NonMemberQuota, Preloader, Queue, ResponseTicket, growth_step_bytes,
+    CollectorPacer, Ingest, LoadSource, Loads, NonMemberQuota, Preloader, Queue, ResponseTicket,
+    growth_step_bytes,
 };
 use crate::live::deferred_attach::DeferredChanges;
 use crate::live::ephemeral_cache::EphemeralCache;
@@ -35,7 +37,7 @@ use crate::live::recent_events::EphemeralCount;
 use crate::metrics::Metrics;
 use crate::query::reconcile::Reconciliations;
 use crate::query::{EphemeralSource, InlineQueries, QueryContext, QueryScheduler, StepCounter};
-use crate::upkeep::retention::{InitialSyncs, Journal};
+use crate::upkeep::retention::{Journal, loads};
 
 /// The state shared by connections, HTTP requests and mirrors. It keeps the store open.
 pub struct AppState {
@@ -78,7 +80,8 @@ pub struct AppState {
     pub(crate) policy: Arc<PolicyState>,
     /// Records when events arrived, for eviction. `None` unless the store has had a size limit.
     pub(crate) journal: Option<Arc<Journal>>,
-    pub(crate) initial_syncs: Arc<InitialSyncs>,
+    /// What imports and mirrors may displace. `None` unless the store has a size limit.
+    pub(crate) loads: Option<Arc<Loads>>,
     /// The storage quota for non-members. `None` if anyone may write.
     pub(crate) non_member_quota: Option<Arc<NonMemberQuota>>,
     /// Set while all events are rejected because the write policy plugin is failing.
@@ -129,7 +132,12 @@ impl AppState {
         };
         let needs_journal = config.store.events_bytes_max.is_some() || Journal::exists(&store);
         let journal = needs_journal.then(|| Arc::new(Journal::open(&store)));
-        let initial_syncs = Arc::new(InitialSyncs::new(&store, &policy, metrics));
+        let retention = policy.current().rules.retention.clone();
+        let loads = journal.as_ref().and_then(|journal| journal.open_loads(&retention));
+        if loads.is_none() {
+            // Otherwise `status` would report the loads of a limit that has been removed.
+            let _usually_absent = std::fs::remove_file(store.dir().join(LOADS_FILE));
+        }
         let owners = config.admin.pubkeys.iter().filter(|_| config.policy.authors_only);
         let preloader = Preloader::new(Arc::clone(queue), &store, usable_memory::bytes());
         let ingest = Ingest::new(
@@ -172,11 +180,24 @@ impl AppState {
             conversations: Arc::clone(&inherited.conversations),
             policy,
             journal,
-            initial_syncs,
+            loads: loads.map(Arc::new),
             plugin_rejects_all: Arc::default(),
             non_member_quota: non_member_quota.map(Arc::new),
             metrics: Arc::clone(metrics),
         })
+    }
+
+    /// Measures the store for the source's load. Returns `None` if there is no size limit.
+    pub(crate) fn prepare_load(&self, source: &LoadSource) -> Option<&Loads> {
+        let (journal, loads) = self.journal.as_ref().zip(self.loads.as_deref())?;
+        journal.prepare_load(loads, source);
+        Some(loads)
+    }
+
+    /// Describes each load of a mirror that does not fit in the store.
+    pub(crate) fn load_warnings(&self) -> Vec<String> {
+        let overflows = self.loads.iter().flat_map(|loads| loads.overflows());
+        overflows.map(|overflow| loads::describe(&overflow)).collect()
     }
 
     /// The context for a query worker. Unlike the inline context, it includes the search index.

@@ -228,7 +228,6 @@ fn daily_quota(config: &Config, app: &AppState) -> Option<DailyQuota> {
     let setup = BudgetSetup {
         bytes_max,
         store: &app.store,
-        policy: &policy,
         metrics: &app.metrics,
         established: Arc::clone(&journal.established),
         read_history: &|| journal.read_history(retention),
@@ -397,6 +396,7 @@ impl Stages<'_> {
             policy: Arc::clone(&app.policy),
             membership_check,
             daily_quota,
+            loads: app.loads.clone(),
             recent: Arc::clone(&app.registry.tracking.recent),
             verifiers: Arc::clone(verifiers),
             fanout: to_fanout,
@@ -432,7 +432,6 @@ impl Stages<'_> {
         let context = PluginContext {
             admitter: direct.inbox,
             policy: Arc::clone(&self.app.policy),
-            store: self.app.store.clone(),
             recall: Arc::clone(&self.app.ingest.recall),
             metrics: Arc::clone(&self.app.metrics),
             rejects_all: Arc::clone(&self.app.plugin_rejects_all),

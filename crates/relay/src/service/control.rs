@@ -29,7 +29,7 @@ use crate::conn::log::summarize_filters;
 use crate::data_dir::access;
 pub use crate::http::status::RelayStatus;
 pub use crate::ingest::plugin::PolicyRefusal;
-use crate::ingest::{Upstream, Verification};
+use crate::ingest::{LoadSource, Upstream, Verification};
 pub use crate::metrics::problems::{Problem, Severity};
 use crate::mirrors::JobRequest;
 pub use crate::mirrors::summary::{CollectorSummary, MirrorSummary, UpstreamSummary};
@@ -50,6 +50,8 @@ pub(super) enum Request {
     Import {
         events: Vec<Box<RawValue>>,
         is_trusted: bool,
+        /// Identifies the run of `import`, whose requests are one load.
+        run: u64,
     },
     Delete {
         seqs: Vec<u64>,
@@ -110,11 +112,17 @@ impl RunningRelay {
 
     /// Imports events, blocking until each is committed or rejected. The relay verifies signatures
     /// unless `is_trusted`, and applies bans but no other rules.
-    pub fn import(&self, events: &[Event], is_trusted: bool) -> anyhow::Result<Vec<Outcome>> {
+    pub fn import(
+        &self,
+        events: &[Event],
+        is_trusted: bool,
+        run: u64,
+    ) -> anyhow::Result<Vec<Outcome>> {
         let events = events.iter().map(|event| serde_json::from_slice(event.json()));
         self.send_request(&Request::Import {
             events: events.collect::<Result<_, _>>()?,
             is_trusted,
+            run,
         })
     }
 
@@ -231,10 +239,13 @@ pub(super) fn import(
     core: &Core,
     events: &[Box<RawValue>],
     is_trusted: bool,
+    run: u64,
 ) -> anyhow::Result<Vec<Outcome>> {
     let mut parser = EventParser::new();
     let events = events.iter().map(|json| parser.parse(json.get())).collect::<Result<_, _>>()?;
-    let source = Arc::new(Upstream::import());
+    let load_source = LoadSource::import(run);
+    core.app().prepare_load(&load_source);
+    let source = Arc::new(Upstream::import().with_load_source(Some(load_source)));
     let verification = Verification::from_trust(is_trusted);
     let outcomes = async {
         core.app().ingest.submit_mirrored(events, verification, &source, None).await.all().await

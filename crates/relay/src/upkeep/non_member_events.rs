@@ -1,7 +1,6 @@
 //! Keeps the list of non-members' events in step with the store, and puts them in order for eviction
-//! under the size limit, and for `freenonmemberquota`.
+//! under the size limit.
 
-use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,16 +11,13 @@ use zeolite_policy::{Policy, Retention, RetentionClass};
 use zeolite_proto::{EventId, EventRef, Seq, Timestamp};
 use zeolite_store::{ReadError, Store};
 
-use crate::data_dir::non_member_file::{self, Entry, FILE, NonMemberFile, SenderGroup};
+use crate::data_dir::non_member_file::{self, Entry, FILE, NonMemberFile};
 use crate::ingest::{Charge, NonMemberQuota, Permanence};
 use crate::limits::{NON_MEMBER_SWEEP_PERIOD, PURGE_BATCH_EVENTS};
 use crate::system::clock;
 
 /// While the quota is rationed, sweeps may take 1/N of the time, so that deletions free it soon.
 const SWEEP_TIME_DIVISOR: u32 = 100;
-
-/// `freenonmemberquota` leaves 1/N of the quota in use.
-const TRIMMED_DIVISOR: u64 = 4;
 
 /// A stored non-member event, with its quota charge.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +26,7 @@ pub(crate) struct NonMemberEvent {
     pub(crate) charge: Charge,
     /// Its `created_at`, or the present if it is dated ahead, or may be a new, backdated gift wrap.
     date: Timestamp,
+    pub(crate) created_at: Timestamp,
 }
 
 /// The retention thread's half of the non-member quota.
@@ -137,34 +134,15 @@ pub(super) fn read_non_member_events(
     Ok(sort_for_eviction(look_up(store, &entries, retention, is_too_old)?.found))
 }
 
-/// Selects the events that `freenonmemberquota` removes. The group that holds the most always loses
-/// its latest arrival next, which takes back a flood and spares the messages from before it.
-pub(crate) fn select_to_free_quota(
+/// The events whose removal would free the quota, in order of arrival.
+pub(crate) fn removable_events(
     store: &Store,
     policy: &Policy,
     quota: &NonMemberQuota,
 ) -> Result<Vec<NonMemberEvent>, ReadError> {
     let mut found = look_up_non_member_events(store, &quota.entries(), policy)?.found;
     found.retain(|it| it.charge.entry.is_counted && it.charge.permanence != Permanence::Permanent);
-    let mut held = [0; SenderGroup::COUNT];
-    let mut ranked = Vec::with_capacity(found.len());
-    for event in found {
-        let group_bytes = &mut held[event.charge.entry.group.index()];
-        *group_bytes += event.charge.bytes;
-        ranked.push((*group_bytes, event));
-    }
-    ranked.sort_by_key(|(group_bytes, event)| Reverse((*group_bytes, event.seq)));
-
-    let mut bytes: u64 = held.iter().sum();
-    let mut selected = Vec::new();
-    for (_, event) in ranked {
-        if bytes <= quota.bytes_max / TRIMMED_DIVISOR {
-            break;
-        }
-        bytes -= event.charge.bytes;
-        selected.push(event);
-    }
-    Ok(selected)
+    Ok(found)
 }
 
 #[derive(Default)]
@@ -192,6 +170,7 @@ fn look_up(
                     seq,
                     charge: Charge::new(event, *entry, retention),
                     date: if event.is_older(0, now) { event.created_at() } else { now },
+                    created_at: event.created_at(),
                 }),
                 None if store.options().archive => all.gone.push(entry.id),
                 None => {}

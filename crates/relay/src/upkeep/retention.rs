@@ -7,22 +7,19 @@
 //! ```text
 //! thread ---------> Pass --> age rules
 //!   schedule          +----> eviction --> rank_scan   yields one rank's events in order
-//!   disk_pressure     |         +-------> ranker      looks up arrivals and author activity
-//!   watermark         |                     +-------> order, the pure ranking function
-//!   problems          +----> archive
-//!   history_span --> sample
+//!   watermark         |         +-------> ranker      looks up arrivals and author activity
+//!   history_span      |                     +-------> order, the pure ranking function
+//!     +--> sample     +----> archive
 //! ```
 
 mod arrivals;
-mod disk_pressure;
 mod eviction;
 mod history_span;
-mod initial_syncs;
 pub(crate) mod intake;
 mod journal;
+pub(crate) mod loads;
 mod order;
 mod priority_keys;
-mod problems;
 mod rank_scan;
 mod ranker;
 mod sample;
@@ -43,9 +40,7 @@ use zeolite_store::{
     ArchivePart, ArchiveWalk, ReadError, Scan, ScanState, SliceBudget, Store, event_bytes,
 };
 
-use self::disk_pressure::DiskSpace;
-use self::eviction::{EvictionReason, Evictor};
-pub(crate) use self::initial_syncs::InitialSyncs;
+use self::eviction::Evictor;
 use self::journal::EvictionState;
 pub use self::journal::settle_arrivals;
 pub(crate) use self::journal::{ImportGuard, Journal};
@@ -182,8 +177,6 @@ struct Context<'a> {
     present: Timestamp,
     non_member_events: &'a ListNonMemberEvents<'a>,
     evictor: &'a mut Evictor,
-    /// The maximum number of bytes to evict because of low disk space.
-    disk_eviction_budget: u64,
 }
 
 impl Pass<'_> {
@@ -200,7 +193,6 @@ impl Pass<'_> {
             present: self.now,
             non_member_events: &|| read_non_member_events(self.store, self.retention, self.now),
             evictor: &mut Evictor::new(EvictionState::read(self.store, self.now), priority_keys),
-            disk_eviction_budget: 0,
         };
         self.run_with(context, remove)
     }
@@ -233,9 +225,7 @@ impl PassRunner<'_, '_> {
                 return Ok(false);
             }
         }
-        Ok(self.expire_archive()?
-            && self.enforce_size_limit(&mut context, age_checked_through)?
-            && self.evict_for_disk_space(&mut context)?)
+        Ok(self.expire_archive()? && self.enforce_size_limit(&mut context, age_checked_through)?)
     }
 
     /// Repeatedly fills a batch and removes it, until `fill` returns false.
@@ -335,21 +325,7 @@ impl PassRunner<'_, '_> {
         let needed = |evicted: u64| {
             Ok(excess.saturating_sub(evicted).min(size.bytes()?.saturating_sub(bytes_max)))
         };
-        self.evict(context, EvictionReason::Limit, &needed)
-    }
-
-    fn evict_for_disk_space(&mut self, context: &mut Context<'_>) -> anyhow::Result<bool> {
-        let store = self.pass.store;
-        let allowance = context.disk_eviction_budget;
-        if allowance == 0 || !DiskSpace::of(store).is_low() {
-            return Ok(true);
-        }
-        // Cap the pass, or steady arrivals could keep it running forever.
-        let allowance = allowance.min(DiskSpace::of(store).pass_bytes_max());
-        let needed = |evicted: u64| {
-            Ok(DiskSpace::of(store).shortfall().min(allowance.saturating_sub(evicted)))
-        };
-        self.evict(context, EvictionReason::Disk, &needed)
+        self.evict(context, &needed)
     }
 
     fn expire_archive(&mut self) -> anyhow::Result<bool> {

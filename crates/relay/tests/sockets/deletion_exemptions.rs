@@ -65,17 +65,21 @@ fn former_member_can_delete_only_what_is_stored() {
 }
 
 #[test]
-fn former_member_must_authenticate_to_delete_a_private_event() {
+fn former_member_can_delete_a_private_event_but_a_forgery_reveals_nothing() {
     let (dir, mut factory) = (temp_dir(), Factory::new(1));
     let to = pubkey(0).to_string();
     let message = factory.draft(FORMER_MEMBER).kind(4).at(TIME).tag(&["p", &to]).build();
     let deletion = factory.draft(FORMER_MEMBER).kind(5).tag(&["e", &id_of(&message)]).build();
     let relay = allowlist_relay(&dir, &[message]);
     let mut client = relay.client();
-    assert_rejected(&mut client, &deletion, ONLY_MEMBERS);
-    let challenge = client.challenge();
-    let login = factory.login(FORMER_MEMBER, "wss://relay.example", &challenge);
-    client.send(&json!(["AUTH", login]));
-    assert_eq!(client.answer()[2], true);
+    let of_nothing = factory.draft(FORMER_MEMBER).kind(5).tag(&["e", &"ab".repeat(32)]).build();
+    assert_rejected(&mut client, &of_nothing, ONLY_MEMBERS);
+    let [with_target, without] =
+        [(&deletion, &of_nothing), (&of_nothing, &deletion)].map(|(request, other)| {
+            let mut forged = request.clone();
+            forged["sig"] = other["sig"].clone();
+            client.try_publish(&forged).unwrap()
+        });
+    assert!(!with_target.0 && with_target == without, "{with_target:?}");
     client.publish(&deletion);
 }

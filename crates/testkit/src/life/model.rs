@@ -65,8 +65,6 @@ pub(super) struct Model {
     /// The paths of the backups with a longer log than a later one that was restored. A store cannot
     /// tell whether those are part of its history.
     pub(super) doubtful_backups: BTreeSet<String>,
-    /// Whether the disk has been full in this round.
-    pub(super) has_disk_pressure: bool,
     /// Whether the relay may reject evictable events because it has evicted some in an earlier round.
     has_evicted: bool,
     /// The largest total size of any round's candidate events.
@@ -146,6 +144,5 @@ impl Model {
     pub(super) fn end_round(&mut self, has_evicted: bool, events: &Events) {
         self.peak_bytes = self.peak_bytes(events);
         self.has_evicted = has_evicted;
-        self.has_disk_pressure = false;
     }
 }

@@ -18,11 +18,12 @@
 //! |---|---|---|
 //! | steady traffic | Notes and gift wraps arrive at a rate that fills the size limit in 8 hours to 60 days, until they total nearly three times the limit. | All are accepted, and the oldest are evicted first. |
 //! | growing population | New users' profiles and contact lists outgrow the disk. | The same, and active users keep their profiles. |
-//! | import | The operator imports twice the size limit, in any order. | The oldest events are evicted first. |
+//! | import | The operator imports twice the size limit, in any order. | The oldest events are evicted first, and at most a quarter of what the store held. |
 //! | flood | Three times the size limit arrives within a day, from clients or through a mirror. It consists of notes, mentions, gift wraps, articles, profiles, relay lists or deletion requests, from a single key or from fresh keys, and may be backdated or postdated. | Half of the history survives, unless a member floods. Non-members cost members and follows at most a tenth of the limit. After a ban and `compact`, the flood occupies no disk space. |
-//! | foreign file | Another program fills the disk. | Half of the history survives. A large store keeps accepting notes, and every relay recovers once the file is gone. `status` advises nothing that costs events. |
+//! | foreign file | Another program fills the disk. | Nothing is evicted below the limit. `status` says how to make space, a lower limit makes some, and the relay recovers once the file is gone. |
 //! | bystanders | Outsiders write to a full relay, messages arrive amid spam or on a busy day, the operator adds a large mirror, or one key fills the relay slowly. | Messages and replies stay, a restart changes nothing, and `status` reports shrinking history. |
 //! | rationing | A flood meets a store with free space, comes three times, or stays on an upstream for 15 weeks. A mirror catches up after an outage. Traffic grows eightfold. | The history survives, and regular users are accepted. The flood is downloaded once, and the catch-up is complete. Growth loses at most 15 %, and `status` names a limit. |
+//! | loads | An import, a mirror's initial sync, a wider range or a busy day meets a store in use, with kills and a second cluster node. 600 spam keys return. | What fits arrives. What does not costs at most a quarter, fails the run, and arrives under the limit that is named. Users are accepted throughout. |
 //!
 //! Whenever events are gone, none may be newer than a stored one of its rank, spam included.
 //!
@@ -44,7 +45,7 @@
 //! With `LIFE_TRACE` set, a scenario that passes prints its steps too, including what it measured.
 //! The last checks are in `access`: application data, a removed member, and a personal relay.
 //!
-//! Scenarios don't cover clusters, write policy plugins or unsigned events.
+//! Scenarios don't cover write policy plugins or unsigned events.
 
 mod access;
 mod bystanders;
@@ -53,6 +54,7 @@ mod deployment;
 mod floods;
 mod guarantees;
 mod incidents;
+mod loads;
 mod people;
 mod rationing;
 mod workloads;
@@ -93,6 +95,12 @@ enum Workload {
     KeptFlood,
     Outage,
     Growth,
+    OversizedSync,
+    WiderRange,
+    BusyUpstream,
+    ImportAndKill,
+    ImportOnOtherNode,
+    ReturningSpammers,
 }
 
 /// Seeds from this value up cycle through the workloads in `bystanders`. Lower seeds must keep
@@ -119,6 +127,19 @@ const RATIONING_WORKLOADS: [(Workload, bool); 5] = [
     (Workload::KeptFlood, true),
     (Workload::Outage, true),
     (Workload::Growth, false),
+];
+
+/// Seeds from this value up cycle through the workloads in `loads`.
+pub(super) const FIRST_LOAD_SEED: u64 = 1 << 34;
+
+const LOAD_WORKLOADS: [(Workload, bool); 7] = [
+    (Workload::OversizedSync, false),
+    (Workload::OversizedSync, false),
+    (Workload::WiderRange, false),
+    (Workload::BusyUpstream, true),
+    (Workload::ImportAndKill, false),
+    (Workload::ImportOnOtherNode, false),
+    (Workload::ReturningSpammers, false),
 ];
 
 /// The parameters that are fixed for a whole scenario.
@@ -198,11 +219,18 @@ impl Scenario {
     pub(super) fn new(binaries: &Binaries, seed: u64) -> Self {
         let mut rng = TestRng::seed_from_u64(seed);
         let mut plan = Plan::random(&mut rng);
-        if let Some(nth) = seed.checked_sub(FIRST_RATIONING_SEED) {
-            let (story, has_upstream) =
-                RATIONING_WORKLOADS[nth as usize / 2 % RATIONING_WORKLOADS.len()];
+        let cycle = |first_seed: u64, workloads: &[(Workload, bool)]| {
+            Some(workloads[seed.checked_sub(first_seed)? as usize / 2 % workloads.len()])
+        };
+        if let Some((story, has_upstream)) = cycle(FIRST_LOAD_SEED, &LOAD_WORKLOADS)
+            .or_else(|| cycle(FIRST_RATIONING_SEED, &RATIONING_WORKLOADS))
+        {
             let bytes_max = Some(SMALLEST_LIMIT_BYTES);
             plan = Plan { story, purpose: Purpose::Public, has_upstream, bytes_max, ..plan };
+            if story == Workload::ReturningSpammers {
+                // One event from each of 300 addresses would use up a smaller store's reserves.
+                plan = Plan { front: Frontend::Proxy, bytes_max: Some(6 << 20), ..plan };
+            }
         } else if let Some(nth) = seed.checked_sub(FIRST_BYSTANDER_SEED) {
             let (story, purpose) =
                 BYSTANDER_WORKLOADS[nth as usize / 2 % BYSTANDER_WORKLOADS.len()];
@@ -249,6 +277,12 @@ impl Scenario {
             Workload::KeptFlood => Self::upstream_keeps_flood,
             Workload::Outage => Self::mirror_catches_up_after_outage,
             Workload::Growth => Self::traffic_grows,
+            Workload::OversizedSync => Self::operator_syncs_too_much,
+            Workload::WiderRange => Self::operator_widens_range,
+            Workload::BusyUpstream => Self::upstream_has_busy_days,
+            Workload::ImportAndKill => Self::relay_is_killed_after_import,
+            Workload::ImportOnOtherNode => Self::other_node_imports,
+            Workload::ReturningSpammers => Self::spammers_return,
         };
         let mut episodes: Vec<fn(&mut Self)> =
             vec![Self::operator_sets_up, Self::regular_users_arrive];

@@ -7,7 +7,7 @@ use anyhow::{Context, anyhow};
 use indicatif::ProgressBar;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
-use zeolite_proto::Outcome;
+use zeolite_proto::{Event, Outcome, Verified};
 use zeolite_store::WriterError;
 
 use super::check::{CheckedChunk, Prechecks, parse, preload, verify};
@@ -17,6 +17,7 @@ use crate::commands::store::open_to_write;
 use crate::commands::{disk, terminal};
 use zeolite_relay::cli::clock;
 use zeolite_relay::cli::data_dir::keeps_protected;
+use zeolite_relay::cli::retention::{ImportLoad, Ticket};
 use zeolite_relay::cli::system::EventVerifier;
 
 /// Without a terminal, a progress line is printed once per this many events.
@@ -39,6 +40,7 @@ pub(super) fn run(import: &Import<'_>) -> anyhow::Result<ImportResult> {
     if args.policy {
         gate.load_policy(store.clone())?;
     }
+    let load = ImportLoad::begin(&store, &config.rules().retention);
     let check = move |chunk| {
         let checked = verify(parse(chunk, &gate), verifier.as_ref(), setting, &store);
         preload(&checked.events, &store);
@@ -47,12 +49,12 @@ pub(super) fn run(import: &Import<'_>) -> anyhow::Result<ImportResult> {
     let mut results = import.spawn_reader(writer.load_batch_bytes_max(), check)?;
 
     let batches = iter::from_fn(|| {
-        let CheckedChunk { tally, events } = Handle::current().block_on(results.next())?;
-        let (locations, events): (Vec<_>, Vec<_>) = events.into_iter().unzip();
-        Some((events, clock::steady(), (tally, locations)))
+        let CheckedChunk { mut tally, events } = Handle::current().block_on(results.next())?;
+        let (lines, events) = charge(load.as_ref(), events, &mut tally);
+        Some((events, clock::steady(), (tally, lines)))
     });
-    let mut progress = Progress::new(bar);
-    let count = |(tally, locations), outcomes| progress.add(tally, locations, outcomes);
+    let mut progress = Progress::new(bar, load.as_ref());
+    let count = |(tally, lines), outcomes| progress.add(tally, lines, outcomes);
     let loaded = block_in_place(|| writer.load(batches, count)).map_err(|error| match error {
         WriterError::Full => anyhow!(disk::why_store_is_full(config)),
         WriterError::Commit(error) => {
@@ -64,9 +66,31 @@ pub(super) fn run(import: &Import<'_>) -> anyhow::Result<ImportResult> {
     Ok(ImportResult { tally: progress.total, result: loaded.and(flushed) })
 }
 
+/// An event's position in the input, and its charge against the size limit.
+type Line = (Location, Option<Ticket>);
+
+/// Tallies the events that the size limit leaves out, and returns the others.
+fn charge(
+    load: Option<&ImportLoad>,
+    events: Vec<(Location, Verified<Event>)>,
+    tally: &mut Tally,
+) -> (Vec<Line>, Vec<Verified<Event>>) {
+    let views = events.iter().map(|(_, event)| event.view());
+    let mut charges = load.map(|load| Vec::from_iter(load.charge(views)).into_iter());
+    let mut accepted = (Vec::with_capacity(events.len()), Vec::with_capacity(events.len()));
+    for (location, event) in events {
+        match charges.as_mut().and_then(Iterator::next).unwrap_or(Ok(None)) {
+            Ok(ticket) => accepted.extend([((location, ticket), event)]),
+            Err(reason) => tally.add(Outcome::Blocked(reason), location),
+        }
+    }
+    accepted
+}
+
 /// Tallies committed chunks and displays the progress.
 struct Progress<'a> {
     bar: &'a ProgressBar,
+    load: Option<&'a ImportLoad>,
     total: Tally,
     /// The event count when the last progress line was printed.
     logged_events: u64,
@@ -74,14 +98,17 @@ struct Progress<'a> {
 }
 
 impl<'a> Progress<'a> {
-    fn new(bar: &'a ProgressBar) -> Self {
-        Self { bar, total: Tally::default(), logged_events: 0, logged_at: Instant::now() }
+    fn new(bar: &'a ProgressBar, load: Option<&'a ImportLoad>) -> Self {
+        Self { bar, load, total: Tally::default(), logged_events: 0, logged_at: Instant::now() }
     }
 
     /// Records a committed chunk. `tally` covers the events filtered out before admission.
-    fn add(&mut self, tally: Tally, locations: Vec<Location>, outcomes: Vec<Outcome>) {
+    fn add(&mut self, tally: Tally, lines: Vec<Line>, outcomes: Vec<Outcome>) {
         self.total.merge(tally);
-        for (location, outcome) in locations.into_iter().zip(outcomes) {
+        for ((location, ticket), outcome) in lines.into_iter().zip(outcomes) {
+            if let Some((load, ticket)) = self.load.zip(ticket) {
+                load.settle(&ticket, &outcome);
+            }
             // Don't count events that didn't fit: the import stops, and a rerun will store them.
             if outcome != Outcome::Full {
                 self.total.add(outcome, location);

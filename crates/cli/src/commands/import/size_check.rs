@@ -91,9 +91,15 @@ impl SizeCheck {
         }
         let Some(needed_bytes) = intake.needed_bytes(before, &after) else { return Ok(None) };
 
-        let mut problems = status.iter().flat_map(|status| &status.problems);
-        if let Some(disk) = problems.find(|problem| problem.condition == "disk_pressure") {
-            return Ok(Some(format!("{}. {} Then import again", disk.cause, disk.remedy)));
+        if intake.left_out_events > 0 {
+            let reload = if relay.is_some() { ", reload the relay" } else { "" };
+            return Ok(Some(format!(
+                "the import does not fit in store.events_bytes_max ({}), so {} events were left out \
+                 to protect the history. To import them, set {}{reload}, and import again",
+                ByteSize(after.bytes_max),
+                HumanCount(intake.left_out_events),
+                fitting_limit(needed_bytes),
+            )));
         }
         let (effect, next_step) = match relay {
             Some(_) => ("is evicting", ", reload the relay, and import again"),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use zeolite_proto::Outcome;
-use zeolite_relay::cli::retention::Intake;
+use zeolite_relay::cli::retention::{Intake, LEFT_OUT};
 
 use super::entry_stats::{ArchiveEntry, EntryStats};
 
@@ -162,6 +162,8 @@ fn remedy(reason: &str, is_remote: bool) -> &'static str {
         "to send private kinds to a relay of your own, add --private"
     } else if is_remote && reason.starts_with("error:") {
         "the relay could not store the lines that are named above; check its log, and import again"
+    } else if reason.ends_with(&*LEFT_OUT.text) {
+        "to keep the events that do not fit, raise store.events_bytes_max and import again"
     } else if is_protected && is_remote {
         "protected events (NIP-70) need their authors, or a local import on that relay"
     } else if is_protected {

@@ -110,21 +110,22 @@ fn flood_from_fresh_keys_leaves_half_of_the_history_and_shows_in_status() {
 #[test]
 fn rejected_flood_is_not_delivered_and_regular_users_still_get_through() {
     let (dir, history) = store_with_history();
-    let relay = dir.serve(&format!("db {LIMIT}"));
+    let relay = dir.serve(&format!("db {LIMIT} --set clients.trusted_proxies=127.0.0.1"));
     let mut reader = relay.client();
     reader.query("live", &json!({"kinds": [1], "since": now() - 60}));
     let mut factory = Factory::new(1);
     let mut flood = flood_events(&json!([]), |_| now());
     // Small notes use up what the large ones leave.
     flood.extend((500..600).map(|key| factory.note(key, now(), "")));
-    let accepted = try_publish_all(&relay, &flood);
-    let mut client = relay.client();
-    let (_, text) = client.try_publish(&flood[359]).unwrap();
+    let mut spammer = client_from_ip(&relay, "192.0.2.1");
+    let accepted = Vec::from_iter(flood.iter().filter(|it| spammer.try_publish(it).unwrap().0));
+    let mut client = client_from_ip(&relay, "192.0.2.2");
+    let (_, text) = spammer.try_publish(&flood[359]).unwrap();
     assert!(text.starts_with("rate-limited: this relay is receiving more"), "{text}");
 
     let note = factory.note(1, now(), "from a regular");
     client.publish(&note);
-    for event in accepted.iter().chain([&note]) {
+    for event in accepted.iter().copied().chain([&note]) {
         reader.expect(json!(["EVENT", "live", event]));
     }
     let regular = factory.pubkey(2);
@@ -134,10 +135,39 @@ fn rejected_flood_is_not_delivered_and_regular_users_still_get_through() {
         draft.tag(&["e", target["id"].as_str().unwrap()]).build()
     };
     assert!(
-        !client.try_publish(&deletion(SPAMMER + 1, &history[499])).unwrap().0,
+        !spammer.try_publish(&deletion(SPAMMER + 1, &history[499])).unwrap().0,
         "it removes nothing"
     );
-    client.publish(&deletion(SPAMMER, &accepted[0]));
+    spammer.publish(&deletion(SPAMMER, accepted[0]));
+}
+
+#[test]
+fn spent_budget_removes_every_stored_target_but_keeps_no_padded_request() {
+    let (dir, _) = store_with_history();
+    let relay = dir.serve(&format!("db {LIMIT}"));
+    let mut factory = Factory::new(1);
+    let mut client = relay.client();
+    let large = factory.draft(1).at(now()).padded_to(8_000).build();
+    let small = factory.note(1, now(), "small");
+    let article = factory.draft(1).kind(30_023).at(now()).tag(&["d", "a"]).padded_to(8_000).build();
+    client.publish_all(&[large.clone(), small.clone(), article.clone()]);
+    try_publish_all(&relay, &flood_events(&json!([]), |_| now()));
+    let address = format!("30023:{}:a", factory.pubkey(1));
+    for (target, tag, is_kept) in [
+        (&large, json!(["e", large["id"]]), true),
+        (&article, json!(["a", address]), true),
+        (&small, json!(["e", small["id"]]), false),
+    ] {
+        let padding = (0..120).map(|nth| json!(["e", format!("{nth:064x}")]));
+        let request =
+            factory.draft(1).kind(5).at(now()).tags(padding.chain([tag]).collect()).build();
+        let (is_accepted, text) = client.try_publish(&request).unwrap();
+        assert_eq!(is_accepted, is_kept, "{text}");
+        assert!(is_kept || text.contains("its stored targets are removed"), "{text}");
+        eventually("it is gone", || count_stored(&dir, "db", std::slice::from_ref(target)) == 0);
+        assert_eq!(count_stored(&dir, "db", &[request]), usize::from(is_kept));
+        assert!(!relay.client().try_publish(target).unwrap().0);
+    }
 }
 
 #[test]
@@ -181,7 +211,7 @@ fn backdated_flood_leaves_half_of_the_history_across_a_kill() {
 }
 
 #[test]
-fn flood_through_a_mirror_leaves_half_of_the_history_and_is_not_fetched_again_after_a_reload() {
+fn flood_through_a_mirror_leaves_three_quarters_and_is_not_fetched_again_after_a_reload() {
     let (dir, history) = store_with_history();
     let upstream = dir.serve("upstream");
     let flood = flood_events(&json!([]), |_| now());
@@ -191,10 +221,12 @@ fn flood_through_a_mirror_leaves_half_of_the_history_and_is_not_fetched_again_af
     relay.await_metric(r#"zeolite_mirror_live{mirror="copy"}"#, 1);
     upstream.client().publish_all(&flood);
     let accepted = || relay.metric("zeolite_events_accepted_total{class=\"regular\"}");
-    let rejected = || relay.metric("zeolite_write_budget_rejected_total");
+    let rejected =
+        || relay.metric(r#"zeolite_mirror_events_total{mirror="copy",outcome="blocked"}"#);
     eventually("the flood has arrived", || accepted() + rejected() >= 260);
     await_under_limit(&relay);
-    assert!(count_stored(&dir, "db", &history) >= 250);
+    assert!(count_stored(&dir, "db", &history) >= 375);
+    await_problem(&dir, &format!("from {}", upstream.url));
 
     // Changing the policy forces the mirror to do a full resync.
     let before = accepted();
@@ -222,13 +254,15 @@ fn flood_of_gift_wraps_spread_over_all_users_leaves_half_of_the_history() {
 }
 
 #[test]
-fn import_into_a_running_relay_evicts_oldest_first_and_status_says_so() {
+fn status_warns_if_exempt_clients_shorten_the_history() {
     let dir = test_dir();
     let history = history_events(500);
-    let relay = dir.serve(&format!("db {LIMIT}"));
+    let relay = dir.serve(&format!("db {LIMIT} {EXEMPT}"));
     relay.client().publish_all(&history);
-    dir.write_lines("more", &flood_events(&json!([]), |_| now()));
-    assert_eq!(dir.run("import more --db db").code, 3);
+    eventually("it is measured", || {
+        dir.run("status --json --db db").json()["relay"]["history_s"].is_u64()
+    });
+    relay.client().publish_all(&flood_events(&json!([]), |_| now()));
     await_under_limit(&relay);
     assert_eq!(count_stored(&dir, "db", &history), 0);
     await_problem(&dir, "history_shrinking");
@@ -255,7 +289,7 @@ fn non_member_mentions_displace_at_most_a_tenth_of_a_personal_relay() {
         "personal.toml",
         format!(
             "[policy]\nauthors_only = true\nauthors = ['{owner}']\nstranger_events_bytes_max = 0\n\
-             [[mirror]]\nurls = ['{url}']\npeople = ['{owner}']\nfollows = true\n\
+             [[mirror]]\nname = 'copy'\nurls = ['{url}']\npeople = ['{owner}']\nfollows = true\n\
              inboxes = 'people'\nall_authors = true\nallow_private = true\n"
         ),
     );
@@ -264,7 +298,8 @@ fn non_member_mentions_displace_at_most_a_tenth_of_a_personal_relay() {
 
     client.publish_all(&flood_events(&json!([["p", owner]]), |_| now()));
     let accepted = || relay.metric("zeolite_events_accepted_total{class=\"regular\"}");
-    let rejected = || relay.metric("zeolite_write_budget_rejected_total");
+    let rejected =
+        || relay.metric(r#"zeolite_mirror_events_total{mirror="copy",outcome="blocked"}"#);
     eventually("the mentions have arrived", || accepted() + rejected() >= 760);
     await_under_limit(&relay);
     // A tenth of the limit holds 55 notes.
@@ -284,20 +319,23 @@ fn lists_without_retention_rule_are_kept_with_an_early_warning() {
 }
 
 #[test]
-fn relay_on_a_full_disk_keeps_accepting_and_evicts_only_what_it_must() {
+fn full_map_below_the_limit_rejects_events_until_the_limit_is_lowered() {
     let dir = test_dir();
-    let relay = dir.serve(&format!("db {SMALL_MAP_FLAGS} --set store.events_bytes_max=16MiB"));
+    dir.write("relay.toml", "store.events_bytes_max = '16 MiB'");
+    let relay = dir.serve(&format!("db --config relay.toml {SMALL_MAP_FLAGS} {EXEMPT}"));
     let mut factory = Factory::new(1);
-    let mut client = relay.client();
     let start = now() - 400 * DAY;
-    let mut notes = Vec::new();
-    for at in 0..400 {
-        let note = factory.draft(at as usize % 20).at(start + at * DAY).padded_to(100_000).build();
-        eventually("the note is accepted", || client.try_publish(&note).unwrap().0);
-        notes.push(note);
-    }
-    assert_eq!(count_stored(&dir, "db", &notes[300..]), 100, "10 MB of 16 stay");
-    await_problem(&dir, "disk_pressure");
+    let note = |at| factory.draft(at as usize % 20).at(start + at * DAY).padded_to(100_000).build();
+    let notes = Vec::from_iter((0..150).map(note));
+    let accepted = try_publish_all(&relay, &notes);
+    assert!(accepted.len() < 149);
+    await_problem(&dir, "set `store.events_bytes_max` well below");
+    assert_eq!(count_stored(&dir, "db", &accepted), accepted.len());
+
+    dir.write("relay.toml", "store.events_bytes_max = '8 MiB'");
+    dir.ok("reload --db db");
+    eventually("a note is accepted", || relay.client().try_publish(&notes[149]).unwrap().0);
+    assert_eq!(count_stored(&dir, "db", &accepted[accepted.len() - 60..]), 60);
 }
 
 #[test]
@@ -376,7 +414,8 @@ fn wraps_for_relay_with_quota(dir: &TestDir) -> Vec<Value> {
     dir.write("quota.toml", format!("relay.urls = ['ws://relay.onion']\n{config}"));
     let content = "QUJD".repeat(2_000);
     let wrap = |key| {
-        factory.draft(key).kind(1059).at(now()).tag(&["p", &member]).content(&content).build()
+        let draft = factory.draft(key).kind(1059).at(now() - DAY);
+        draft.tag(&["p", &member]).content(&content).build()
     };
     (1..=80).map(wrap).collect()
 }
@@ -387,18 +426,86 @@ fn command_that_status_names_frees_the_non_member_quota_after_a_restart_behind_t
     let wraps = wraps_for_relay_with_quota(&dir);
     let relay = dir.serve("db --config quota.toml");
     relay.client().publish_all(&wraps[..3]);
-    assert!(try_publish_all(&relay, &wraps[3..70]).len() < 15);
+    for flags in ["--dry-run", ""] {
+        let output = dir.ok(&format!("admin freenonmemberquota {flags} --db db"));
+        let advice = "raise policy.stranger_events_bytes_max";
+        assert!(output.stdout.contains(advice) || output.stderr.contains(advice), "{output:?}");
+    }
+    drop(relay);
+    // The friend wrote under a release that recorded no arrival times.
+    let listed = std::fs::read_to_string(dir.path("db/strangers.txt")).unwrap();
+    let lines =
+        listed.lines().map(|it| it.split_once(" q").map_or(it.into(), |it| it.0.to_owned() + " q"));
+    dir.write("db/strangers.txt", Vec::from_iter(lines).join("\n") + "\n");
+
+    let relay = dir.serve("db --config quota.toml");
+    // Each connection is a new sender, so the friend is the heaviest.
+    let spam = wraps[3..70].iter().filter(|it| relay.client().try_publish(it).unwrap().0).count();
     drop(relay);
 
     let relay = dir.serve("db --config quota.toml");
     await_problem(&dir, "admin freenonmemberquota");
-    let before = count_stored(&dir, "db", &wraps);
-    dir.ok("admin freenonmemberquota --dry-run --db db");
-    assert_eq!(count_stored(&dir, "db", &wraps), before);
+    let preview = dir.ok("admin freenonmemberquota --dry-run --db db").stdout;
+    let member = Factory::new(1).pubkey(0);
+    for part in
+        [&format!("{spam} events would be"), "arrived between 20", &format!("{spam}  to {member}")]
+    {
+        assert!(preview.contains(part), "{preview}");
+    }
+    assert_eq!(count_stored(&dir, "db", &wraps), 3 + spam);
     dir.ok("admin freenonmemberquota --db db");
     assert_eq!(count_stored(&dir, "db", &wraps[..3]), 3);
     eventually("it is free", || !dir.run("status --db db").stdout.contains("non_member_quota"));
     relay.client().publish_all(&wraps[70..75]);
+
+    for mistake in ["30", "tomorrow", "2099-01-01"] {
+        assert_eq!(dir.run(&format!("admin freenonmemberquota {mistake} --db db")).code, 1);
+    }
+    dir.ok("admin freenonmemberquota 1h --db db");
+    assert_eq!(ids_of(&dir.ok("export --db db").json_lines()), ids_of(&wraps[..3]));
+}
+
+#[test]
+fn full_non_member_quota_removes_the_targets_of_requests_from_clients_and_mirrors() {
+    let mut factory = Factory::new(1);
+    let member = factory.pubkey(0);
+    let replies =
+        Vec::from_iter((1..=40).map(|key| {
+            factory.draft(key).at(now() - 100).tag(&["p", &member]).padded_to(300).build()
+        }));
+    let mut request =
+        |key, kind, tag: &[&str]| factory.draft(key).kind(kind).at(now()).tag(tag).build();
+    let requests = [
+        request(1, 5, &["e", replies[0]["id"].as_str().unwrap()]),
+        request(2, 62, &["relay", "ALL_RELAYS"]),
+    ];
+    let pointless = request(99, 5, &["e", replies[2]["id"].as_str().unwrap()]);
+    let config = format!(
+        "[policy]\nauthors_only = true\naccept_mentions = true\nauthors = ['{member}']\n\
+         stranger_events_bytes_max = '12 KiB'\n"
+    );
+    for is_mirrored in [false, true] {
+        let dir = test_dir();
+        let upstream = dir.serve("upstream");
+        let table = format!("[[mirror]]\nname = 'up'\nurl = '{}'", upstream.url);
+        dir.write("quota.toml", format!("{config}{table}"));
+        let relay = dir.serve("db --config quota.toml");
+        relay.await_metric(r#"zeolite_mirror_live{mirror="up"}"#, 1);
+        let events = [&replies[..], &requests, std::slice::from_ref(&pointless)].concat();
+        let messages = Vec::from_iter(events.iter().map(|event| json!(["EVENT", event])));
+        let mut client = if is_mirrored { upstream.client() } else { relay.client() };
+        // A client's requests can share a batch with their targets. An upstream would not pass those on.
+        let (first, rest) = messages.split_at(if is_mirrored { replies.len() } else { 0 });
+        client.send_all(first);
+        eventually("the replies have arrived", || {
+            !is_mirrored || count_stored(&dir, "db", &replies[..5]) == 5
+        });
+        client.send_all(rest);
+        eventually("the requests are stored", || count_stored(&dir, "db", &requests) == 2);
+        eventually("they take effect", || count_stored(&dir, "db", &replies[..2]) == 0);
+        assert!((5..30).contains(&count_stored(&dir, "db", &replies)));
+        assert_eq!(count_stored(&dir, "db", std::slice::from_ref(&pointless)), 0);
+    }
 }
 
 #[test]

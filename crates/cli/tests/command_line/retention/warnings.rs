@@ -1,7 +1,7 @@
 //! `import`, `reload` and `status` say when events are evicted or forwarded.
 
 use serde_json::{Value, json};
-use zeolite_testkit::{CommandOutput, Factory, RelayProcess, TestDir, eventually, now};
+use zeolite_testkit::{CommandOutput, Factory, RelayProcess, TestDir, eventually, ids_of, now};
 
 use super::DAY;
 use crate::support::test_dir;
@@ -104,8 +104,47 @@ fn recent_events_that_start_the_eviction_exit_with_3() {
 fn repeated_import_still_reports_the_eviction_that_it_will_start() {
     let site = Site::new(SMALL_LIMIT, false);
     assert_eq!(site.import(&notes(60, 10 * DAY), "").code, 0);
-    let recent = notes(40, DAY);
+    let recent = notes(34, DAY);
     assert_eq!([(); 2].map(|()| site.import(&recent, "").code), [3, 3]);
+}
+
+#[test]
+fn import_stops_before_it_evicts_a_quarter_and_is_whole_under_the_limit_that_it_names() {
+    for is_running in [false, true] {
+        let site = Site::new(SMALL_LIMIT, is_running);
+        let (history, events) = (notes(40, 10 * DAY), notes(300, DAY));
+        assert_eq!(site.import(&history, "").code, 0);
+        let first = site.import(&events, "");
+        assert!(first.code == 3 && first.stderr.contains("events were left out"), "{first:?}");
+        assert_eq!(first.count("stored") + first.count("refused"), 300);
+        site.settle();
+        let kept = &ids_of(&site.dir.ok("export --db db").json_lines()) & &ids_of(&history);
+        assert!((30..40).contains(&kept.len()), "{}", kept.len());
+
+        site.configure(suggested_limit(&first.stderr));
+        assert_eq!(site.import(&events, "").code, 0);
+        assert_eq!(site.settle(), kept.len() + 300);
+    }
+}
+
+#[test]
+fn duplicates_versions_and_exempt_events_do_not_stop_an_import_into_a_store_in_use() {
+    let mut factory = Factory::new(1);
+    let config = format!("{SMALL_LIMIT}\n[[retention]]\nauthors = ['{}']", factory.pubkey(2));
+    let recent = notes(30, DAY);
+    let mut events = [&recent[..], &recent, &recent].concat();
+    for at in 0..100 {
+        let mut draft = |key, kind| {
+            factory.draft(key).kind(kind).at(now() - DAY + at).padded_to(10_000).build()
+        };
+        events.extend([draft(1, 30_023), draft(2, 1), draft(10 + at as usize, 3)]);
+    }
+    for is_running in [false, true] {
+        let site = Site::new(&config, is_running);
+        site.import(&notes(40, 10 * DAY), "");
+        let imported = site.import(&events, "");
+        assert_eq!(imported.code, 0, "{imported:?}");
+    }
 }
 
 #[test]
@@ -114,7 +153,7 @@ fn full_store_accepts_recent_events_quietly_but_reports_old_ones() {
         let site = Site::new(SMALL_LIMIT, is_running);
         site.fill();
         for age_s in [DAY, 3_000] {
-            let recent = site.import(&notes(20, age_s), "");
+            let recent = site.import(&notes(15, age_s), "");
             assert!(recent.code == 0 && !recent.stderr.contains("warning"), "{recent:?}");
         }
         site.settle();

@@ -189,7 +189,7 @@ impl Machine {
                 self.evidence.add(Observation::LiveSilent);
                 self.peer.tail.reopen_quiet(self.peer.now());
             }
-            // A new policy changes nothing for an event that the write budget has rejected.
+            // A new policy changes nothing for an event that the size limit has left out.
             self.state_tracker.state.has_blocked |= outcome.limit() != Some(StorageLimit::Budget)
                 && matches!(
                     outcome,

@@ -7,7 +7,7 @@ use crate::machine::Machine;
 use crate::machine::plan::horizon::Horizon;
 use crate::machine::plan::span::Span;
 use crate::machine::results::cause::Cause;
-use crate::machine::sync_state::record::{Record, State};
+use crate::machine::sync_state::record::Record;
 use crate::machine::sync_state::rejections::SavedRejection;
 use crate::machine::transfers::Mark;
 use crate::settings::Mode;
@@ -16,10 +16,6 @@ impl Machine {
     /// Restores the sync state of an earlier machine. Call it before the first input.
     pub fn resume(&mut self, record: Record) {
         if self.settings.full || self.settings.dry_run {
-            // Keep only what tells a backfill from new traffic.
-            let State { retention, watermark, is_backfilling, has_blocked, .. } = record.state;
-            self.state_tracker.state =
-                State { retention, watermark, is_backfilling, has_blocked, ..State::default() };
             return;
         }
         if let Some(delivery) = self.transfers.delivery.clone() {
@@ -90,14 +86,8 @@ impl Machine {
         self.retry_blocked();
         self.transfers.forget_settled();
         if span == Span::ALL {
-            self.on_readmission();
+            self.on_policy_change(true);
         }
-    }
-
-    /// Handles the news that the local side accepts events again that it had rejected or evicted.
-    fn on_readmission(&mut self) {
-        self.state_tracker.state.is_backfilling = true;
-        self.on_policy_change(true);
     }
 
     /// Handles a policy change: the local side may accept events that it rejected or evicted.
@@ -132,20 +122,20 @@ impl Machine {
         let earlier_rules = rules.and_then(|rules| state.retention.replace(rules));
         let watermark = horizon.watermark.map(|it| it.0);
         let is_lower = watermark < std::mem::replace(&mut state.watermark, watermark);
-        let ends_budget =
-            !horizon.has_size_limit() && self.transfers.ledger.count(Mark::OverBudget) > 0;
+        // A store that is not full has space for what an earlier release left out.
+        let unknown = if horizon.is_full() { horizon.bytes_max() } else { 0 };
+        let is_raised = horizon.bytes_max() > state.bytes_max.unwrap_or(unknown);
+        if state.bytes_max.replace(horizon.bytes_max()) != state.bytes_max {
+            self.coverage.mark_changed();
+        }
+        let readmits_left_out = is_raised && self.transfers.ledger.count(Mark::OverBudget) > 0;
         self.transfers.horizon = Some(horizon);
-        if ends_budget {
+        if readmits_left_out {
             self.context().1.retry(Mark::OverBudget);
         }
-        if ends_budget || is_lower || (earlier_rules.is_some() && earlier_rules != rules) {
-            self.on_readmission();
+        if readmits_left_out || is_lower || (earlier_rules.is_some() && earlier_rules != rules) {
+            self.on_policy_change(true);
         }
-    }
-
-    /// Whether the downloads may include history that the store rejected before its rules changed.
-    pub(crate) fn is_backfilling(&self) -> bool {
-        self.state_tracker.state.is_backfilling && self.catch_up.is_running()
     }
 
     /// Disables cached NIP-77 fingerprints, which need a local side that reports its removals.

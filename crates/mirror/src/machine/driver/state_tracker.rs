@@ -63,7 +63,6 @@ impl StateTracker {
     /// Records the end of a catch-up. Until one ends, each counts as the initial sync.
     pub(in crate::machine) fn end_catch_up(&mut self, wall: Timestamp) {
         self.state.audited_at.get_or_insert(wall.0);
-        self.state.is_backfilling = false;
     }
 
     /// Marks a rotating share of ids for an upstream lookup, to cover all in one rescan period.
@@ -111,7 +110,6 @@ impl StateTracker {
         ctx: &mut Context<'_>,
     ) -> bool {
         let has_blocked = std::mem::take(&mut self.state.has_blocked);
-        self.state.is_backfilling |= has_blocked;
         if has_blocked || has_evicted {
             ctx.coverage.clear();
             for mark in [Mark::TooOldHere, Mark::Evictable, Mark::Blocked, Mark::Outdated] {

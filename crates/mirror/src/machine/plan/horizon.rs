@@ -49,7 +49,12 @@ impl Horizon {
         (!is_same).then(|| self.retention.rules_fingerprint())
     }
 
-    pub(in crate::machine) fn has_size_limit(&self) -> bool {
+    /// The size limit, or `u64::MAX` if there is none.
+    pub(in crate::machine) fn bytes_max(&self) -> u64 {
+        self.retention.bytes_max.unwrap_or(u64::MAX)
+    }
+
+    fn has_size_limit(&self) -> bool {
         self.retention.bytes_max.is_some()
     }
 

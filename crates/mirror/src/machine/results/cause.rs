@@ -71,6 +71,9 @@ causes! {
     LargeSet = "large_set", failure;
     /// The local store, or the `--into` relay, is full or has failed.
     LocalFailure = "local_failure", failure;
+    /// The run has left out events, because they would evict too much of the store's history. Later
+    /// runs list them under `refused_here`.
+    SizeLimit = "size_limit", failure;
     /// The upstream rejects a query, even when it is retried and split into smaller ones. The
     /// finding quotes the upstream's message.
     Refused = "refused", failure;

@@ -227,7 +227,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
              into a store (--db) that is not served publicly"
         }
         Cause::RefusedHere => {
-            "change those rules (--all-authors lifts policy.authors_only), then retry with --full"
+            "change those rules or limits (--all-authors lifts policy.authors_only), then retry with --full"
         }
         // These causes are reported outside the machine, with their own advice.
         Cause::NotRestored
@@ -243,6 +243,7 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         | Cause::MembersOnly
         | Cause::PublicOnly
         | Cause::PrivateHeldBack
+        | Cause::SizeLimit
         | Cause::ShrunkList => "",
     }
 }

@@ -137,6 +137,14 @@ impl Finding {
         (count > 0).then(|| Self::new(Cause::PrivateHeldBack, count, what, advice))
     }
 
+    /// The failure that the size limit has left out `count` events. `None` if there are none.
+    pub fn left_out(count: u64) -> Option<Self> {
+        let what = format!("the size limit left out {count} events, to protect the history");
+        let advice = "raise store.events_bytes_max to the limit that `status` names, and run the \
+                      mirror again";
+        (count > 0).then(|| Self::new(Cause::SizeLimit, count, what, advice))
+    }
+
     /// The upstream state that this failure implies.
     pub(crate) fn state(&self) -> UpstreamState {
         match self.cause {
@@ -174,6 +182,8 @@ pub struct Counts {
     pub outdated: u64,
     /// Events that the local policy rejected.
     pub blocked: u64,
+    /// Those of them that the size limit left out, to protect the history.
+    pub left_out: u64,
     pub invalid: u64,
     /// Events not stored because the local side was full or had an error.
     pub failed: u64,
@@ -214,7 +224,7 @@ impl Counts {
         }
         add!(
             connections reconciliations rounds need have received stored duplicate ephemeral outdated
-            blocked invalid failed gone unasked sent accepted accepted_duplicate refused
+            blocked left_out invalid failed gone unasked sent accepted accepted_duplicate refused
             ephemeral_dropped splits pages dense_seconds
         );
         for (word, count) in &other.refused_here {

@@ -1,7 +1,7 @@
 //! Remembers a flood by its dates once it has too many events to remember by id.
 //!
-//! An event that the store's write budget has rejected is never offered again, or an upstream that
-//! keeps a flood would spend the budget on it every week. Its id is listed, so that other events of
+//! An event that the size limit has left out is not offered again under that limit, or an upstream that
+//! keeps a flood would displace more history every week. Its id is listed, so that other events of
 //! the same date still arrive. When that list is full, the dates of its events are *closed* to
 //! catch-ups, and the list starts afresh.
 

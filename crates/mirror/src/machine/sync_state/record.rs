@@ -62,8 +62,8 @@ pub(in crate::machine) struct State {
     /// The store's latest horizon: a hash of its retention rules, and its eviction watermark.
     pub retention: Option<u64>,
     pub watermark: Option<u64>,
-    /// The next catch-up may bring events that the store used to reject.
-    pub is_backfilling: bool,
+    /// The store's latest size limit, or `u64::MAX` for none.
+    pub bytes_max: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub connection_hints: Option<ConnectionHints>,
     /// The id prefix at which the next audit resumes checking upstream presence.

@@ -41,7 +41,7 @@ pub(in crate::machine) enum Mark {
     /// The local side, or the upstream, rejects the event for its age, which only grows.
     TooOldHere,
     TooOldThere,
-    /// The store's write budget has rejected the event, which stays out while there is a size limit.
+    /// The store's size limit has left the event out, until that limit is raised.
     OverBudget,
     /// The store has had this profile or list, so if the store is full and lacks it, it was evicted.
     Evictable,

@@ -83,7 +83,10 @@ impl Selection {
     }
 }
 
-fn top_by_count<K: Ord + serde::Serialize>(name: &str, counts: &HashMap<K, u64>) -> Vec<Value> {
+pub(in crate::admin) fn top_by_count<K: Ord + serde::Serialize>(
+    name: &str,
+    counts: &HashMap<K, u64>,
+) -> Vec<Value> {
     let mut counts: Vec<_> = counts.iter().collect();
     counts.sort_unstable_by_key(|(key, events)| (Reverse(**events), *key));
     counts.truncate(USAGE_ENTRIES_MAX);
@@ -126,8 +129,8 @@ impl Admin {
         let range = Network::read(first_string_param(params)).map_err(|cause| {
             anyhow!("deleteeventsfrom: parameter 1 must be an IP address or a range: {cause}")
         })?;
-        let since = read_time(params, 1)?;
-        let until = read_time(params, 2)?;
+        let since = read_time("deleteeventsfrom", params, 1)?;
+        let until = read_time("deleteeventsfrom", params, 2)?;
         ensure!(
             since.is_some() || !self.app.clients.hidden.addresses.overlaps(range),
             "this range has a proxy or a Tor gateway, whose events may be those of all its clients; \
@@ -232,7 +235,11 @@ fn successors_of_older_versions(sent: &[RecentEvent]) -> HashSet<IdPrefix> {
 }
 
 /// `None` if the parameter is missing, null or empty.
-fn read_time(params: &[Value], at: usize) -> anyhow::Result<Option<Timestamp>> {
+pub(in crate::admin) fn read_time(
+    method: &str,
+    params: &[Value],
+    at: usize,
+) -> anyhow::Result<Option<Timestamp>> {
     let text = match params.get(at) {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::String(text)) if text.is_empty() => return Ok(None),
@@ -241,7 +248,7 @@ fn read_time(params: &[Value], at: usize) -> anyhow::Result<Option<Timestamp>> {
     };
     let mistake = |cause: &dyn std::fmt::Display| {
         anyhow!(
-            "deleteeventsfrom: parameter {} must be an age such as 30min or 2h, or a date: {cause}",
+            "{method}: parameter {} must be an age such as 30min or 2h, or a date: {cause}",
             at + 1
         )
     };

@@ -103,7 +103,7 @@ impl CheckState {
     }
 }
 
-/// Warns below 10 % free capacity, unless a size limit lets eviction free up space.
+/// Warns below 10 % free capacity, unless there is a size limit, which has a warning of its own.
 fn low_space_warning(config: &Config, store: &Store) -> Option<String> {
     let (room, capacity) = (store.room_bytes(), store.capacity_bytes());
     let is_close = !store.is_full() && room < capacity / 10;

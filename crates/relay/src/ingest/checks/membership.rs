@@ -11,6 +11,7 @@ use zeolite_store::{Scan, SliceBudget, Store};
 
 use crate::data_dir::non_member_file::{Entry, NonMemberFile};
 use crate::ingest::origin::Origin;
+use crate::ingest::throttle::Offer;
 use crate::ingest::throttle::non_member_quota::{Charge, NonMemberQuota};
 use crate::limits::FORMER_MEMBER_SCAN_EVENTS_MAX;
 use crate::live::ephemeral_cache::Membership;
@@ -59,12 +60,8 @@ impl MembershipCheck {
 
     /// Provisionally charges the quota for a non-member's event. Call [`Self::settle`] once the
     /// batch has been admitted.
-    pub(crate) fn reserve(
-        &mut self,
-        origin: &Origin,
-        event: EventRef<'_>,
-        policy: &Policy,
-    ) -> Result<(), Reason> {
+    pub(crate) fn reserve(&mut self, offer: &Offer<'_>) -> Result<(), Reason> {
+        let Offer { origin, event, policy, now, removes_events } = *offer;
         if origin.responsible_member(event, policy).is_some() {
             return Ok(());
         }
@@ -75,11 +72,11 @@ impl MembershipCheck {
         {
             return Ok(());
         }
-        let entry = Entry { id: event.id(), group, is_counted: true };
+        let entry = Entry { id: event.id(), group, is_counted: true, arrived_at: Some(now) };
         let charge = Charge::new(event, entry, &policy.rules.retention);
         // Another node has acknowledged its events, so each limits only its own clients and mirrors.
         if !origin.is_from_node()
-            && !self.quota.has_space_for(&charge)
+            && !self.quota.has_space_for(&charge, removes_events)
             && !self.is_request_of_former_member(event, policy)
         {
             let text = "this relay has no room for more events from non-members";

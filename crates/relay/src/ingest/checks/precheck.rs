@@ -17,7 +17,7 @@ use crate::system::clock;
 pub struct EventGate<'a> {
     config: &'a Config,
     publisher: Publisher<'a>,
-    policy: Option<(&'a Policy, &'a Store)>,
+    policy: Option<(&'a Policy, Option<&'a Store>)>,
     /// The system time, for the limits on `created_at`.
     now: Timestamp,
     /// The time for policy checks, which ignores jumps of the system clock.
@@ -33,7 +33,13 @@ impl<'a> EventGate<'a> {
     /// Also applies `policy`. Authors without write access may still delete events in `store`.
     #[must_use]
     pub fn with_policy(self, policy: &'a Policy, store: &'a Store) -> Self {
-        Self { policy: Some((policy, store)), ..self }
+        Self { policy: Some((policy, Some(store))), ..self }
+    }
+
+    /// Like [`Self::with_policy`], for events that go on to the admitter, which looks up the targets.
+    #[must_use]
+    pub(crate) fn before_admitter(self, policy: &'a Policy) -> Self {
+        Self { policy: Some((policy, None)), ..self }
     }
 
     /// Checks one event. If it is rejected, the error is the outcome to report.
@@ -41,24 +47,25 @@ impl<'a> EventGate<'a> {
         let limits = &self.config.limits;
         check_event(limits, event, self.now, self.publisher).map_err(Outcome::refused)?;
         let Some((policy, store)) = self.policy else { return Ok(()) };
+        let Some(store) = store else {
+            return check_policy(policy, event, self.steady).map_err(Outcome::refused);
+        };
         let anonymous = || Arc::new(Viewer::anonymous(self.config.private_kinds()));
-        check_policy(policy, store, event, self.steady, anonymous).map_err(Outcome::refused)
+        let is_stored = |filters: &[Filter]| has_match(store, filters, &anonymous());
+        policy.judge(event, self.steady, &[], is_stored).map_err(Outcome::refused)
     }
 }
 
 /// Checks only the policy, for an event that has already passed the limits.
 ///
-/// Deletion targets are looked up as `viewer`, so the response to a forged deletion reveals nothing
-/// about private events.
+/// A deletion request is assumed to have a stored target. The admitter checks that, once the signature
+/// is verified and the events ahead of the request have arrived.
 pub(crate) fn check_policy(
     policy: &Policy,
-    store: &Store,
     event: EventRef<'_>,
     steady: Timestamp,
-    viewer: impl FnOnce() -> Arc<Viewer>,
 ) -> Result<(), Reason> {
-    let is_stored = |filters: &[Filter]| has_match(store, filters, &viewer());
-    policy.judge(event, steady, &[], is_stored)
+    policy.judge(event, steady, &[], |_| true)
 }
 
 /// Whether the viewer may read a stored event that matches. It runs on the caller's thread, so the

@@ -5,8 +5,7 @@
 use std::sync::{Arc, Weak};
 
 use zeolite_policy::{Policy, Protocol, has_own_key};
-use zeolite_proto::{EventRef, Reason, Viewer};
-use zeolite_store::Store;
+use zeolite_proto::{EventRef, Reason};
 
 use super::precheck::check_policy;
 use crate::conn::Conn;
@@ -32,13 +31,8 @@ impl PolicyVersion {
 
 /// Fails if `policy` rejects an event that an earlier policy has accepted, or if the event is
 /// another node's old copy of one that the operator has removed.
-pub(crate) fn recheck(
-    origin: &Origin,
-    event: EventRef<'_>,
-    policy: &Policy,
-    store: &Store,
-) -> Result<(), Reason> {
-    recheck_policy(origin, event, policy, store)?;
+pub(crate) fn recheck(origin: &Origin, event: EventRef<'_>, policy: &Policy) -> Result<(), Reason> {
+    recheck_policy(origin, event, policy)?;
     let Some(removals) = &origin.removals else { return Ok(()) };
     let arrival = match origin.admitted_at() {
         Some(admitted_at) => Arrival::Streamed(admitted_at),
@@ -52,34 +46,23 @@ pub(crate) fn recheck(
     }
 }
 
-fn recheck_policy(
-    origin: &Origin,
-    event: EventRef<'_>,
-    policy: &Policy,
-    store: &Store,
-) -> Result<(), Reason> {
+fn recheck_policy(origin: &Origin, event: EventRef<'_>, policy: &Policy) -> Result<(), Reason> {
     let Some(policy_version) = &origin.policy_version else { return Ok(()) };
     let is_current = policy_version.matches(policy);
     match &origin.source {
         // A connection is still read for a moment after its address is blocked.
         Source::Client { conn, .. } if is_current && !conn.send_buffer.is_closing() => Ok(()),
-        Source::Client { conn, .. } => recheck_client(conn, event, policy, store),
+        Source::Client { conn, .. } => recheck_client(conn, event, policy),
         Source::Mirror(batch, _) => {
             let is_open = batch.upstream.admits_all_authors() && policy.rules.authors_only;
             let open = is_open.then(|| policy.without_authors_only());
-            let viewer = || Arc::new(Viewer::of_everything());
-            check_policy(open.as_ref().unwrap_or(policy), store, event, clock::steady(), viewer)
+            check_policy(open.as_ref().unwrap_or(policy), event, clock::steady())
         }
     }
 }
 
 /// Repeats those session and `client/write_policy.rs` checks whose result an administrator can change.
-fn recheck_client(
-    conn: &Conn,
-    event: EventRef<'_>,
-    policy: &Policy,
-    store: &Store,
-) -> Result<(), Reason> {
+fn recheck_client(conn: &Conn, event: EventRef<'_>, policy: &Policy) -> Result<(), Reason> {
     if policy.moderation.is_address_blocked(conn.client.address) {
         return Err(Reason::blocked("your IP address is blocked"));
     }
@@ -95,5 +78,5 @@ fn recheck_client(
     if conn.auth.is_members_only() && !viewer.is_logged_in_as(&event.pubkey()) {
         conn.auth.check_reader()?;
     }
-    check_policy(policy, store, event, clock::steady(), || viewer)
+    check_policy(policy, event, clock::steady())
 }

@@ -7,6 +7,7 @@
 pub(super) mod batch;
 pub(crate) mod driver;
 pub(crate) mod file_growth;
+mod limits;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use zeolite_mirror::RecentIds;
 use zeolite_policy::{Policy, has_own_key};
 use zeolite_proto::{Event, Kind, Outcome, Reason, Timestamp, Verified};
 use zeolite_store::{
-    Admitted, Admitter, Backlog, BacklogStep, PendingBatch, Removal, RemovalStep, WriteError,
+    Admitted, Admitter, Backlog, BacklogStep, PendingBatch, Removal, RemovalStep, Store, WriteError,
 };
 
 use self::batch::{AdmitBatch, Entry, EventState, StoreCandidate};
@@ -35,6 +36,7 @@ use crate::ingest::checks::recheck::recheck;
 use crate::ingest::origin::{Origin, Response, Source};
 use crate::ingest::replaced_version::Replacement;
 use crate::ingest::throttle::daily_quota::DailyQuota;
+use crate::ingest::throttle::loads::Loads;
 use crate::limits::{ADMIT_BATCH_EVENTS_MAX, EPHEMERAL_DEDUP_TTL};
 use crate::live::driver::AdmitterOutput;
 use crate::live::ephemeral_cache::{EphemeralCache, Membership};
@@ -73,6 +75,8 @@ pub(crate) struct AdmitterStage {
     /// Enforces the non-member quota, on a relay with members.
     pub(crate) membership_check: Option<MembershipCheck>,
     pub(crate) daily_quota: Option<Arc<DailyQuota>>,
+    /// Set if the store has a size limit.
+    pub(crate) loads: Option<Arc<Loads>>,
     pub(crate) recent: Arc<RecentClients>,
     pub(crate) verifiers: Arc<Verifiers>,
     pub(crate) fanout: AdmitterOutput,
@@ -173,13 +177,13 @@ impl AdmitterStage {
         if policy.moderation.bans(event.view()) {
             return EventState::Decided(Outcome::Blocked(Reason::blocked("banned here")));
         }
-        if let Err(reason) = recheck(origin, event.view(), policy, &self.verifiers.store) {
+        if let Err(reason) = recheck(origin, event.view(), policy) {
             return EventState::Decided(Outcome::refused(reason));
         }
         if !event.view().kind().is_ephemeral() {
             return match self.prepare_candidate(batch, origin, event, policy) {
                 Ok(candidate) => EventState::Candidate(candidate),
-                Err(reason) => EventState::Decided(Outcome::Blocked(reason)),
+                Err(reason) => EventState::Decided(Outcome::refused(reason)),
             };
         }
         // Ephemeral events are not stored, so without this check mirrors could forward them in a
@@ -202,17 +206,13 @@ impl AdmitterStage {
         event: Verified<Event>,
         policy: &Policy,
     ) -> Result<StoreCandidate, Reason> {
-        if let Some(membership_check) = &mut self.membership_check {
-            membership_check.reserve(origin, event.view(), policy)?;
-        }
         let mut candidate = StoreCandidate::default();
         let view = event.view();
         // Ignore a read error here: the store repeats this lookup, and reports it.
-        let find_replacement =
-            || Replacement::find(&self.verifiers.store, view).unwrap_or_default();
+        let find_replacement = |store: &Store| Replacement::find(store, view).unwrap_or_default();
         let mut found = None;
         if let Source::Client { conn, .. } = &origin.source {
-            let replacement = found.insert(find_replacement());
+            let replacement = found.insert(find_replacement(&self.verifiers.store));
             candidate.sent = Some(RecentEvent {
                 id: origin.id,
                 address: conn.client.address,
@@ -222,12 +222,9 @@ impl AdmitterStage {
                     && origin.responsible_member(view, policy).is_some(),
             });
         }
-        if let Some(quota) = &self.daily_quota {
-            let replacement = || found.unwrap_or_else(find_replacement);
-            let reservations = &mut batch.reservations;
-            candidate.debit =
-                quota.charge(origin, view, replacement, policy, batch.began, reservations)?;
-        }
+        let replacement = |store: &Store| found.unwrap_or_else(|| find_replacement(store));
+        (candidate.debit, candidate.ticket) =
+            self.charge(batch, origin, view, policy, replacement)?;
         candidate.replica = self.replication.is_some().then(|| Event::clone(&event));
         candidate.event = Some(event);
         Ok(candidate)
@@ -240,16 +237,7 @@ impl AdmitterStage {
             }
         }
         let pending = self.admit_candidates(&mut batch);
-        if let Some(membership_check) = &mut self.membership_check {
-            membership_check.settle(
-                batch.candidates().map(|(origin, candidate)| (origin.id, &candidate.outcome)),
-            );
-        }
-        if let Some(quota) = &self.daily_quota {
-            let debits =
-                batch.candidates().filter_map(|(_, it)| Some((it.debit.as_ref()?, &it.outcome)));
-            quota.settle(debits);
-        }
+        self.settle(&batch);
         self.recent.add_events(batch.stored().filter_map(|(_, candidate)| candidate.sent));
         self.recheck_duplicates(&mut batch);
         if let Some(replication) = &self.replication {

@@ -26,7 +26,6 @@ use rustc_hash::FxBuildHasher;
 use zeolite_plugin::{Decision, PluginFault, Runner, push_question, try_command};
 use zeolite_policy::{FailMode, Rules};
 use zeolite_proto::{Kind, Outcome};
-use zeolite_store::Store;
 
 pub(crate) use self::per_mirror::MirrorPlugin;
 pub(crate) use self::recall::{RECALLED, Recall, RecallCause};
@@ -59,7 +58,6 @@ pub(crate) fn probe_plugin(rules: &Rules) -> anyhow::Result<()> {
 pub(crate) struct PluginContext {
     pub(crate) admitter: Sender<AdmitterInput>,
     pub(crate) policy: Arc<PolicyState>,
-    pub(crate) store: Store,
     pub(crate) recall: Arc<Recall>,
     pub(crate) metrics: Arc<Metrics>,
     /// Set while all events are rejected because the plugin is failing.
@@ -234,7 +232,7 @@ impl PluginThread {
                 unreachable!("only valid events with a source are queued");
             };
             // The admitter would reject it too, but the plugin's time is scarce.
-            if let Err(reason) = recheck(origin, event.view(), &policy, &self.context.store) {
+            if let Err(reason) = recheck(origin, event.view(), &policy) {
                 let refused = VerifyOutcome::Rejected(Outcome::refused(reason));
                 self.lanes.decide(ticket, None, |queued| queued.checked = refused);
                 continue;

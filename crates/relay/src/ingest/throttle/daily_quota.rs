@@ -1,12 +1,11 @@
 //! Limits how much can be stored in a day, and so how much history a flood can evict. Each IP
-//! address has a quota, and a store with a size limit has a [`budget`] for all writers together.
+//! address has a quota, and a store with a size limit has a [`budget`] for all clients together.
 //!
 //! The admitter charges for a verified event, and refunds the charge if it is not stored. A new
 //! version of a profile, list or article costs only its growth. Both limits also apply while the
 //! store has free space, because filling that space evicts older events later.
 
 mod budget;
-mod kept_out;
 mod lookups;
 mod store_budget;
 mod usage;
@@ -21,7 +20,7 @@ use parking_lot::Mutex;
 use rustc_hash::FxBuildHasher;
 use serde::{Deserialize, Serialize};
 use zeolite_policy::Policy;
-use zeolite_proto::{Address, EventRef, Kind, Outcome, Prefix, PubKey, Reason, Timestamp};
+use zeolite_proto::{Address, EventRef, Kind, Outcome, Prefix, PubKey, Reason};
 use zeolite_store::event_bytes;
 
 pub(crate) use self::lookups::recipient;
@@ -31,8 +30,9 @@ use self::usage::Usage;
 use crate::config::{ClientsConfig, Config};
 use crate::conn::rejections::{RejectedShare, Rejections};
 use crate::data_dir::{read_json, write_json};
-use crate::ingest::origin::{Origin, Source};
+use crate::ingest::origin::Source;
 use crate::ingest::replaced_version::Replacement;
+use crate::ingest::throttle::Offer;
 use crate::system::clock;
 
 const FILE: &str = "addresses.json";
@@ -134,13 +134,11 @@ impl DailyQuota {
     /// `replacement` looks up the version that the event replaces.
     pub(crate) fn charge(
         &self,
-        origin: &Origin,
-        event: EventRef<'_>,
+        offer: &Offer<'_>,
         replacement: impl FnOnce() -> Option<Replacement>,
-        policy: &Policy,
-        now: Timestamp,
         reservations: &mut Reservations,
     ) -> Result<Option<Debit>, Reason> {
+        let Offer { origin, event, policy, now, removes_events } = *offer;
         let client = match &origin.source {
             Source::Client { conn, .. } => Some(&conn.client),
             Source::Mirror(..) => None,
@@ -170,7 +168,8 @@ impl DailyQuota {
         if let Some(sender) = sender {
             self.charge_address(sender, event, reserved_bytes)?;
         }
-        let payment = budget.map(|budget| budget.charge(origin, event, reserved_bytes, now));
+        let payment =
+            budget.map(|budget| budget.charge(origin, event, reserved_bytes, now, removes_events));
         let payment = payment.transpose().inspect_err(|_| {
             if let Some(sender) = sender {
                 self.state.lock().usage.subtract(sender, reserved_bytes);
@@ -213,7 +212,7 @@ impl DailyQuota {
         Ok(())
     }
 
-    /// Adjusts a batch's provisional charges to match what was actually stored.
+    /// Adjusts a batch's provisional charges to match what was actually stored. Call before the commit.
     pub(crate) fn settle<'a>(
         &self,
         debits: impl DoubleEndedIterator<Item = (&'a Debit, &'a Option<Outcome>)>,
@@ -234,6 +233,9 @@ impl DailyQuota {
             } else if due_bytes < debit.reserved_bytes {
                 self.state.lock().usage.subtract(sender, debit.reserved_bytes - due_bytes);
             }
+        }
+        if self.budget.as_ref().is_some_and(StoreBudget::must_save) {
+            self.save();
         }
     }
 
@@ -275,7 +277,7 @@ impl DailyQuota {
     }
 }
 
-fn is_request(event: EventRef<'_>) -> bool {
+pub(super) fn is_request(event: EventRef<'_>) -> bool {
     matches!(event.kind(), Kind::DELETION | Kind::VANISH)
 }
 

@@ -42,7 +42,7 @@ struct State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Permanence {
     Removable,
-    /// A profile or list. It does not count toward the limit, so only a full disk evicts it.
+    /// A profile or list. It does not count toward the limit, but an operator may free its space.
     List,
     /// Never evicted: a deletion, a request to vanish, or an event that a retention rule keeps.
     Permanent,
@@ -114,17 +114,21 @@ impl NonMemberQuota {
         self.used_bytes() > self.bytes_max / 2
     }
 
-    pub(crate) fn has_space_for(&self, charge: &Charge) -> bool {
+    /// `removes_events` says whether the event is a request that removes stored events.
+    pub(crate) fn has_space_for(&self, charge: &Charge, removes_events: &dyn Fn() -> bool) -> bool {
         let state = self.state.lock();
-        let Some(left) = self.bytes_max.checked_sub(state.used_bytes + charge.bytes) else {
-            return false;
-        };
         let half = self.bytes_max / 2;
-        let is_in_share = state.by_group[charge.entry.group.index()] <= left / SHARE_DIVISOR;
         // Nothing can free the space of permanent events, so they may take only half.
-        let is_permanent = charge.permanence == Permanence::Permanent;
-        (state.used_bytes <= half || is_in_share)
-            && (!is_permanent || state.permanent_bytes + charge.bytes <= half)
+        if charge.permanence == Permanence::Permanent && state.permanent_bytes + charge.bytes > half
+        {
+            return false;
+        }
+        let left = self.bytes_max.checked_sub(state.used_bytes + charge.bytes);
+        let held = state.by_group[charge.entry.group.index()];
+        let fits =
+            left.is_some_and(|left| state.used_bytes <= half || held <= left / SHARE_DIVISOR);
+        drop(state);
+        fits || removes_events()
     }
 
     /// Adds a charge, or replaces the one for the same event.

@@ -37,19 +37,15 @@ macro_rules! conditions {
 conditions! {
     /// The store has filled its disk or `store.map_bytes`, and rejects new events.
     StoreFull: Error = "store_full",
-        "Free disk space, raise `store.map_bytes` if it is set, or `delete` events. Set \
-         `store.events_bytes_max` to have old events evicted automatically; `retention --dry-run` \
-         previews that.";
+        "Free disk space, or raise `store.map_bytes` if it is set. To make space inside the store \
+         instead, `delete` events, or set `store.events_bytes_max` well below the size of the stored \
+         events and reload. That evicts the oldest ones; preview it with `retention --dry-run`.";
     /// Writes to the store fail, so new events are rejected.
     StoreFailing: Error = "store_failing",
         "Free up disk space, or check the disk and the kernel log. Use `check` to rule out corruption.";
     /// Corrupt records are being left out of query results.
     CorruptRecords: Error = "corrupt_records",
         "Run `check`. Then stop the relay, and `restore` a backup or run `repair --in-place`.";
-    /// Events are evicted because the disk is full before the size limit is reached.
-    DiskPressure: Error = "disk_pressure",
-        "Remove other files from the disk, or enlarge it. Evicting or deleting events does not \
-         shrink the store's file.";
     /// Eviction has shortened the history by a third within a week.
     HistoryShrinking: Warning = "history_shrinking",
         "Raise `store.events_bytes_max`, or find the source of the traffic with \
@@ -69,10 +65,11 @@ conditions! {
     /// The size limit is higher than the disk can hold.
     SizeLimitTooHigh: Warning = "size_limit_too_high",
         "Remove other files from the disk, enlarge it, or raise `store.map_bytes` if it is set.";
-    /// The relay started with a store well over its size limit, or a mirror's initial sync did not fit.
+    /// The relay started with a store well over its size limit, or a mirror has brought more than fits.
     SizeLimitTooLow: Warning = "size_limit_too_low",
         "To keep these events, raise `store.events_bytes_max` and reload. Mirrors then fetch them \
-         again; other evicted events need a backup or an import.";
+         again; other evicted events need a backup or an import. If an upstream carries spam, ban \
+         its authors, or narrow or remove that mirror and `delete` the spam.";
     /// The store has no size limit, and less than a tenth of its capacity is left.
     StoreNearlyFull: Warning = "store_nearly_full",
         "Free disk space, or set `store.events_bytes_max` and reload. The limit evicts old \

@@ -24,23 +24,12 @@ const NON_MEMBER_SHARE_DIVISOR: u64 = 10;
 /// A callback that maps the bytes evicted so far to the bytes that still need evicting.
 pub(super) type BytesToEvict<'a> = dyn Fn(u64) -> Result<u64, ReadError> + 'a;
 
-/// Why events are evicted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EvictionReason {
-    /// The store exceeds `store.events_bytes_max`.
-    Limit,
-    /// The disk or LMDB map is nearly full.
-    Disk,
-}
-
 /// Eviction state that persists from one pass to the next.
 #[derive(Default)]
 pub(super) struct Evictor {
     pub(super) record: EvictionState,
     /// The keys whose events are evicted last. Set only on a personal relay.
     priority_keys: Option<PriorityKeys>,
-    /// The number of events evicted for disk space, for the problem report.
-    pub(super) disk_events: u64,
     /// Resumable scans, so that the next pass doesn't reread the events that were retained.
     scans: BTreeMap<Rank, RankScan>,
 }
@@ -74,33 +63,22 @@ impl PassRunner<'_, '_> {
     pub(super) fn evict(
         &mut self,
         context: &mut Context<'_>,
-        reason: EvictionReason,
         needed: &BytesToEvict<'_>,
     ) -> anyhow::Result<bool> {
         let mut non_member_events = (context.non_member_events)()?;
         let evictor = &mut *context.evictor;
-        let events_before = self.report.size.events;
-        let bytes_before = self.report.size.bytes;
-        let needed = |evicted: u64| needed(evicted - bytes_before);
-        if reason == EvictionReason::Limit {
-            // Non-members' lists don't count towards the size limit, so evicting them won't help.
-            non_member_events.retain(|found| found.charge.permanence == Permanence::Removable);
-        }
-        let mut share = self.bytes_max() / NON_MEMBER_SHARE_DIVISOR;
+        // Non-members' lists don't count towards the size limit, so evicting them won't help.
+        non_member_events.retain(|found| found.charge.permanence == Permanence::Removable);
+        let mut share = self.non_member_share();
         while let Some(spared) = non_member_events.pop_if(|last| last.charge.bytes <= share) {
             share -= spared.charge.bytes;
         }
-        let should_continue = self.evict_non_member_events(&non_member_events, &needed)?
-            && self.evict_by_rank(evictor, &non_member_events, &needed)?;
-        if reason == EvictionReason::Disk {
-            evictor.disk_events += self.report.size.events - events_before;
-        }
-        Ok(should_continue)
+        Ok(self.evict_non_member_events(&non_member_events, needed)?
+            && self.evict_by_rank(evictor, &non_member_events, needed)?)
     }
 
-    /// The effective size limit, capped at the stored size in case the disk filled up first.
-    fn bytes_max(&self) -> u64 {
-        self.pass.retention.bytes_max.unwrap_or(u64::MAX).min(self.report.stored_bytes)
+    fn non_member_share(&self) -> u64 {
+        self.pass.retention.bytes_max.unwrap_or(u64::MAX) / NON_MEMBER_SHARE_DIVISOR
     }
 
     /// How many bytes of `rank` may be evicted ahead of older events. Private messages and other
@@ -121,7 +99,7 @@ impl PassRunner<'_, '_> {
         let all: u64 = sample.iter().map(|event| event.bytes).sum();
         sample.retain(|event| event.is_message == (rank == Rank::NonMemberMessage));
         let of_rank: u64 = sample.iter().map(|event| event.bytes).sum();
-        let share = self.bytes_max() / NON_MEMBER_SHARE_DIVISOR;
+        let share = self.non_member_share();
         Ok(all.saturating_sub(share).min(of_rank.saturating_sub(share / 2)))
     }
 

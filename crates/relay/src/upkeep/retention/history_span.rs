@@ -115,7 +115,7 @@ pub(super) fn bytes_per_day(sample: &[SampledEvent], bytes_max: u64) -> u64 {
 }
 
 /// Gift wraps are backdated by up to two days, which would skew a short history.
-fn date(event: &SampledEvent) -> Timestamp {
+pub(super) fn date(event: &SampledEvent) -> Timestamp {
     let backdated_s = if event.is_gift_wrap { BACKDATED_S_MAX } else { 0 };
     event.created_at.saturating_add(backdated_s).min(event.arrival)
 }

@@ -1,4 +1,4 @@
-//! Decides whether an import or a mirror's initial sync fits in the store.
+//! Decides whether an import fits in the store.
 //!
 //! It does not fit if it makes the store start evicting, or if its own events will not be kept. A
 //! full store that makes space for recent events by evicting older ones is working as intended.
@@ -9,6 +9,7 @@ use zeolite_store::event_bytes;
 
 use super::ranker::{is_replaceable, is_user_data};
 use super::size_limit::SizeUsage;
+use crate::ingest::LEFT_OUT;
 
 /// What retention needs to know about a set of incoming events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,8 +18,10 @@ pub struct Intake {
     pub evictable_bytes: u64,
     /// The number of events that retention rejected.
     rejected_events: u64,
-    /// The size of the events that were rejected because the store has evicted newer ones.
+    /// The size of the events that were left out, or rejected because the store has evicted newer ones.
     rejected_bytes: u64,
+    /// The number of events that were left out to protect the history.
+    pub left_out_events: u64,
     /// The earliest date among the events that are evicted by their own date.
     oldest: Option<Timestamp>,
     /// Set if some of the events are known to be next in line for eviction, whatever their dates.
@@ -65,9 +68,13 @@ impl Intake {
         Self { rejected_events: 1, rejected_bytes: intake.evictable_bytes, ..intake }
     }
 
-    /// Adds an event to the set, if the store holds it or retention has rejected it.
+    /// Adds an event to the set, if the store holds it or has no space for it.
     pub fn record(&mut self, event: Self, outcome: &Outcome) {
-        if event.rejected_events > 0 || matches!(outcome, Outcome::Stored | Outcome::Duplicate) {
+        if matches!(outcome, Outcome::Blocked(reason) if reason.text == LEFT_OUT.text) {
+            self.merge(Self { left_out_events: 1, rejected_bytes: event.evictable_bytes, ..event });
+        } else if event.rejected_events > 0
+            || matches!(outcome, Outcome::Stored | Outcome::Duplicate)
+        {
             self.merge(event);
         }
     }
@@ -77,6 +84,7 @@ impl Intake {
         self.evictable_bytes += other.evictable_bytes;
         self.rejected_events += other.rejected_events;
         self.rejected_bytes += other.rejected_bytes;
+        self.left_out_events += other.left_out_events;
         self.oldest = self.oldest.into_iter().chain(other.oldest).min();
         self.is_next_to_evict |= other.is_next_to_evict;
         self.too_old_events += other.too_old_events;

@@ -1,5 +1,4 @@
-//! Persists eviction state in `eviction.json`: arrival times, the time span of the history, and
-//! which mirrors have finished their initial sync.
+//! Persists eviction state in `eviction.json`: arrival times, and the time span of the history.
 //!
 //! Losing the file only makes all stored events count as imported, so errors are warnings.
 
@@ -28,21 +27,11 @@ const SAVE_PERIOD: Duration = Duration::from_secs(10);
 pub(super) struct EvictionState {
     pub(super) arrivals: Arrivals,
     #[serde(default)]
-    floods: EvictedFloods,
-    #[serde(default)]
     pub(super) reach: HistorySpan,
-    /// Hashes of the mirrors that finished their initial sync. `None` in files from release 0.2.0.
-    synced_mirrors: Option<BTreeSet<String>>,
+    /// Hashes of the mirrors that finished their initial sync under release 0.3.0 or earlier.
+    pub(super) synced_mirrors: Option<BTreeSet<String>>,
     /// Set while a relay runs. After a crash, the events beyond the last mark came from the network.
     is_in_use: bool,
-}
-
-/// Release 0.2.4 and earlier accepted floods and evicted them, so an upstream may hold one that the
-/// write budget has never seen.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct EvictedFloods {
-    /// The latest `created_at` of any such flood, until the watermark has passed it.
-    dated_through: Option<u64>,
 }
 
 impl EvictionState {
@@ -72,12 +61,9 @@ pub fn settle_arrivals(store: &Store) {
 
 /// The shared, periodically saved eviction state of a running relay or mirror.
 pub(crate) struct Journal {
-    store: Store,
+    pub(super) store: Store,
     /// The newest event when the journal was opened.
     pub(super) start: Seq,
-    /// Set if mirrors ran under a release that didn't track initial syncs. They are all treated as
-    /// synced, so that they cannot bring an evicted flood back as an import.
-    has_unrecorded_mirrors: bool,
     pub(crate) established: Arc<Established>,
     state: Mutex<State>,
 }
@@ -108,19 +94,12 @@ impl Journal {
     }
 
     pub(crate) fn open(store: &Store) -> Self {
-        let mut record =
+        let record =
             EvictionState { is_in_use: true, ..EvictionState::read(store, clock::steady()) };
-        let has_unrecorded_mirrors = record.synced_mirrors.is_none()
-            && Self::exists(store)
-            && store.dir().join("mirrors").exists();
-        if !has_unrecorded_mirrors {
-            record.synced_mirrors.get_or_insert_default();
-        }
         let state = Mutex::new(State { record, imports_running: 0, saved: None });
         let journal = Self {
             store: store.clone(),
             start: store.last_seq(),
-            has_unrecorded_mirrors,
             established: Arc::default(),
             state,
         };
@@ -154,26 +133,6 @@ impl Journal {
         ImportGuard(Arc::clone(self))
     }
 
-    /// Like [`Self::begin_import`], for the history that a mirror fetches after a limit or rule was relaxed.
-    /// Returns `None` if that may include an evicted flood, so that the backfill is rationed.
-    pub(crate) fn begin_backfill(self: &Arc<Self>) -> Option<ImportGuard> {
-        let may_be_flood = self.state.lock().record.floods.dated_through.is_some();
-        (!may_be_flood).then(|| self.begin_import())
-    }
-
-    pub(crate) fn is_synced(&self, mirror: &str) -> bool {
-        let state = self.state.lock();
-        self.has_unrecorded_mirrors
-            || state.record.synced_mirrors.as_ref().is_some_and(|synced| synced.contains(mirror))
-    }
-
-    pub(crate) fn mark_synced(&self, mirror: &str) {
-        let mut state = self.state.lock();
-        if state.record.synced_mirrors.get_or_insert_default().insert(mirror.to_owned()) {
-            state.saved = None;
-        }
-    }
-
     /// The start time of the stored history, as of the last retention pass.
     pub(crate) fn history_since(&self) -> Option<Timestamp> {
         self.state.lock().record.reach.since
@@ -196,11 +155,9 @@ impl Journal {
         self.state.lock().record.clone()
     }
 
-    /// Stores the history span and the watermark that a retention pass has computed.
-    pub(super) fn update(&self, reach: &HistorySpan, watermark: Option<Timestamp>) {
-        let record = &mut self.state.lock().record;
-        record.floods.dated_through.take_if(|date| Some(Timestamp(*date)) <= watermark);
-        record.reach.clone_from(reach);
+    /// Stores the history span that a retention pass has computed.
+    pub(super) fn update(&self, reach: &HistorySpan) {
+        self.state.lock().record.reach.clone_from(reach);
     }
 
     /// Writes the file if the state has changed, at most once per [`SAVE_PERIOD`].

@@ -1,6 +1,6 @@
 //! The eviction order, as a pure function from an event to its sort key.
 //!
-//! Both the size limit and a full disk evict in this order, however an event arrived. Only events
+//! The size limit evicts in this order, however an event arrived. Only events
 //! in the non-member quota go earlier; they are listed separately, as an event doesn't show its
 //! sender. `docs/reference/retention.md` describes the same order for operators.
 

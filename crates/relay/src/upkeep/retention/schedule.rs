@@ -74,11 +74,6 @@ impl PassSchedule {
         idle_time >= period || bytes > self.throttle_threshold()
     }
 
-    /// Whether to start a pass for a full disk: immediately, unless this pass removed nothing.
-    pub(super) fn is_due_for_disk(&self, idle_time: Duration) -> bool {
-        self.removed_bytes > 0 || idle_time >= self.empty_batch_time
-    }
-
     fn throttle_threshold(&self) -> u64 {
         self.bytes_max.saturating_add(self.bytes_max / SIZE_LIMIT_OVERSHOOT_DIVISOR)
     }

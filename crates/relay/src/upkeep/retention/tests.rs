@@ -114,12 +114,7 @@ impl TestStore {
         let mut evictor = std::mem::take(&mut self.evictor);
         self.evictor.record.arrivals = evictor.record.arrivals.clone();
         let non_member_events = &|| Ok(Vec::new());
-        let context = Context {
-            present: now,
-            non_member_events,
-            evictor: &mut evictor,
-            disk_eviction_budget: 0,
-        };
+        let context = Context { present: now, non_member_events, evictor: &mut evictor };
         let date = |seq: &Seq| store.snapshot().unwrap().get(*seq).unwrap().unwrap().created_at().0;
         let report = pass.run_with(context, &mut |slice| {
             let removed: Vec<_> = slice.seqs.iter().map(date).collect();
@@ -302,7 +297,7 @@ fn late_arrivals_older_than_evicted_events_are_all_evicted() {
 }
 
 #[test]
-fn file_with_floods_keeps_its_arrivals_and_rations_backfills_until_the_watermark_passes() {
+fn file_of_an_earlier_release_keeps_its_arrivals_and_synced_mirrors() {
     let mut store = TestStore::with_capacity(100);
     store.add(NOTE, OLD..OLD + 110);
     let flood = serde_json::json!({
@@ -320,9 +315,10 @@ fn file_with_floods_keeps_its_arrivals_and_rations_backfills_until_the_watermark
     let journal = std::sync::Arc::new(Journal::open(&store.store));
     let record = journal.record();
     assert_eq!(record.arrivals.of(Seq(110)), Some((Timestamp(NOW), ArrivalSource::Network)));
-    assert!(journal.is_synced("ab") && journal.begin_backfill().is_none());
-    journal.update(&record.reach, Some(Timestamp(NOW)));
-    assert!(journal.begin_backfill().is_some());
+    let retention = Retention { bytes_max: Some(1 << 20), ..Retention::default() };
+    let loads = journal.open_loads(&retention).unwrap();
+    let source = |key: &str| crate::ingest::LoadSource { key: key.to_owned(), mirror: None };
+    assert_eq!(["ab", "cd"].map(|key| loads.is_initial_sync(&source(key))), [false, true]);
 }
 
 #[test]

@@ -8,28 +8,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bytesize::ByteSize;
 use crossbeam_channel::{Receiver, Sender, select};
 use zeolite_policy::Retention;
 use zeolite_proto::{EventId, Seq};
 use zeolite_store::{ArchivePart, Removal, Store};
 
-use super::disk_pressure::{DiskEvictionBudget, DiskSpace, WriteCounters};
 use super::eviction::Evictor;
 use super::history_span::bytes_per_day;
 use super::priority_keys::PriorityKeys;
-use super::problems::EvictionProblems;
 use super::ranker::Ranker;
 use super::schedule::PassSchedule;
-use super::size_limit::SizeUsage;
 use super::watermark::EvictionWatermark;
 use super::{Cause, CollectedAuthors, Context, EvictedIdsHandover, Journal, Pass, Report, Slice};
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::watermark_file::EvictableSize;
-use crate::ingest::{AdmitterInput, DailyQuota, Queue, RetentionBrake, StoreBudget, ThrottleScope};
-use crate::limits::{
-    PURGE_BATCH_EVENTS, RETENTION_FINAL_PASS_TIMEOUT, RETENTION_POLL_PERIOD,
-    SIZE_LIMIT_OVERSHOOT_DIVISOR,
-};
+use crate::ingest::{AdmitterInput, DailyQuota, Queue, RetentionBrake, StoreBudget};
+use crate::limits::{PURGE_BATCH_EVENTS, RETENTION_FINAL_PASS_TIMEOUT, RETENTION_POLL_PERIOD};
 use crate::metrics::Metrics;
 use crate::metrics::problems::Condition;
 use crate::system::clock::{self, DeletionClock};
@@ -37,6 +32,9 @@ use crate::upkeep::non_member_events::NonMemberEvents;
 
 /// How often the list of non-members' events is maintained.
 const NON_MEMBER_POLL_PERIOD: Duration = Duration::from_secs(1);
+
+/// Events exempt from the size limit are expected to take at most 1/N of that limit.
+const EXEMPT_SHARE_DIVISOR: u64 = 4;
 
 pub(crate) struct RetentionThread {
     pub(crate) store: Store,
@@ -72,8 +70,6 @@ struct State<'a> {
     size: EvictableSize,
     watermark: &'a mut EvictionWatermark,
     evictor: Evictor,
-    disk: DiskEvictionBudget,
-    problem_counts: EvictionProblems,
 }
 
 impl State<'_> {
@@ -116,15 +112,7 @@ impl RetentionThread {
             return;
         }
         let size = EvictableSize::new(&self.store, &retention);
-        let mut state = State {
-            retention,
-            size,
-            watermark,
-            evictor: Evictor::default(),
-            disk: DiskEvictionBudget::new(self.write_counters()),
-            problem_counts: EvictionProblems::default(),
-        };
-        self.report_initial_excess();
+        let mut state = State { retention, size, watermark, evictor: Evictor::default() };
         loop {
             let schedule = self.run_pass(&mut state, &|pause| self.wait(pause));
             if !self.await_next_pass(&mut state, &schedule) {
@@ -143,21 +131,9 @@ impl RetentionThread {
         }
     }
 
-    /// Warns if the store starts further over its limit than a running relay lets it get, as it does
-    /// after the limit was lowered.
-    fn report_initial_excess(&self) {
-        if let Some(usage) = SizeUsage::current(&self.store, &self.policy, &self.metrics)
-            && usage.used_bytes > usage.bytes_max + usage.bytes_max / SIZE_LIMIT_OVERSHOOT_DIVISOR
-            && let Some(warning) = usage.excess_warning()
-        {
-            self.metrics.problems.report_incident(Condition::SizeLimitTooLow, warning);
-        }
-    }
-
     /// Runs one pass and reports on it. `pause` is called after each batch; false ends the pass.
     fn run_pass(&self, state: &mut State<'_>, pause: &dyn Fn(Duration) -> bool) -> PassSchedule {
         let mut schedule = PassSchedule::new(state.retention.bytes_max, state.bytes());
-        let write_counters = self.write_counters();
         let passed = self.remove_and_throttle(state, &mut schedule, pause);
         self.brake.borrow_mut().set(None);
         state.watermark.save();
@@ -168,50 +144,23 @@ impl RetentionThread {
             let reach = &mut state.evictor.record.reach;
             let loss = reach.shrinkage_warning(watermark, clock::steady(), usual, bytes_max);
             self.metrics.problems.set(Condition::HistoryShrinking, loss);
-            journal.update(reach, watermark);
+            journal.update(reach);
             journal.save();
         }
-        state.problem_counts.add(mem::take(&mut state.evictor.disk_events), Instant::now());
-        if DiskSpace::of(&self.store).can_grow(self.file_size_and_capacity()) {
-            state.problem_counts.clear_disk_pressure();
-        }
-        let mut evicted_bytes = 0;
         match passed {
             Ok(report) => {
                 let exempt_bytes = report.exempt_bytes.unwrap_or_default();
                 self.metrics.exempt_bytes.set(exempt_bytes as f64);
-                if let Some(bytes_max) = state.retention.bytes_max {
-                    state.problem_counts.report(&self.metrics.problems, bytes_max, exempt_bytes);
-                }
+                let warning = exempt_warning(state.retention.bytes_max, exempt_bytes);
+                self.metrics.problems.set(Condition::ExemptEventsGrow, warning);
                 log(&report);
-                evicted_bytes = report.size.bytes;
             }
             Err(error) => {
                 state.evictor.reset_scans();
                 tracing::error!(%error, "a retention pass failed");
             }
         }
-        state.disk.on_pass(write_counters, evicted_bytes, DiskSpace::of(&self.store));
         schedule
-    }
-
-    fn write_counters(&self) -> WriteCounters {
-        (self.store.last_seq().0, self.metrics.rejected_as_full.load(Ordering::Relaxed))
-    }
-
-    /// How many bytes may be evicted for disk space. Always 0 without a size limit.
-    fn disk_eviction_budget(&self, state: &mut State<'_>) -> u64 {
-        if state.retention.bytes_max.is_none() {
-            return 0;
-        }
-        state.disk.allowance(DiskSpace::of(&self.store), self.write_counters(), || {
-            self.file_size_and_capacity()
-        })
-    }
-
-    /// The size of the store's file, and the size to which it can grow.
-    fn file_size_and_capacity(&self) -> (u64, u64) {
-        (self.store.file_bytes() as u64, self.store.capacity_bytes() as u64)
     }
 
     /// Blocks until the next pass is due. Returns false if the relay is stopping.
@@ -222,10 +171,7 @@ impl RetentionThread {
             if state.size.has_room().unwrap_or(false) {
                 state.watermark.clear_after(self.period);
             }
-            if schedule.is_next_due(state.bytes(), start.elapsed(), self.period)
-                || (self.disk_eviction_budget(state) > 0
-                    && schedule.is_due_for_disk(start.elapsed()))
-            {
+            if schedule.is_next_due(state.bytes(), start.elapsed(), self.period) {
                 return true;
             }
             pause = if state.retention.bytes_max.is_some() {
@@ -280,7 +226,6 @@ impl RetentionThread {
         schedule: &mut PassSchedule,
         pause: &dyn Fn(Duration) -> bool,
     ) -> anyhow::Result<Report> {
-        let disk_eviction_budget = self.disk_eviction_budget(state);
         let State { retention, size, watermark, evictor, .. } = state;
         let now = self.clock.now();
         let present = clock::steady();
@@ -318,20 +263,11 @@ impl RetentionThread {
             Ok(found)
         };
         let mut evicted = Vec::new();
-        let context = Context {
-            present,
-            non_member_events: &non_member_events,
-            evictor,
-            disk_eviction_budget,
-        };
+        let context = Context { present, non_member_events: &non_member_events, evictor };
         let report = pass.run_with(context, &mut |slice| {
             evicted.extend(slice.seqs.iter().filter_map(|seq| listed.borrow_mut().remove(seq)));
             // Throttle publishers only for non-empty batches, since a fruitless scan can be slow.
-            let for_disk = || {
-                (disk_eviction_budget > 0 && DiskSpace::of(&self.store).is_low())
-                    .then_some(ThrottleScope::Heavy)
-            };
-            let waiting = schedule.publishers_to_throttle(size.bytes()?).or_else(for_disk);
+            let waiting = schedule.publishers_to_throttle(size.bytes()?);
             let waiting = waiting.filter(|_| !slice.seqs.is_empty());
             self.brake.borrow_mut().set(waiting);
             let removed_bytes = slice.bytes;
@@ -339,12 +275,10 @@ impl RetentionThread {
             schedule.on_slice(removed_bytes, start.elapsed());
 
             let bytes = size.bytes()?;
-            self.brake
-                .borrow_mut()
-                .set(waiting.and(schedule.publishers_to_throttle(bytes).or_else(for_disk)));
+            self.brake.borrow_mut().set(waiting.and(schedule.publishers_to_throttle(bytes)));
             let is_busy = !self.queue.is_empty();
-            let time = if disk_eviction_budget > 0 { Duration::ZERO } else { start.elapsed() };
-            let should_continue = pause(schedule.delay_after_batch(time, bytes, is_busy));
+            let should_continue =
+                pause(schedule.delay_after_batch(start.elapsed(), bytes, is_busy));
             start = Instant::now();
             Ok(should_continue)
         })?;
@@ -369,7 +303,7 @@ impl RetentionThread {
         };
         let remove = || AdmitterInput::remove_and_wait(&self.admitter, removal);
         match self.budget().filter(|_| slice.cause == Cause::Size) {
-            Some(budget) => budget.evict(slice.bytes, slice.watermark, remove)?,
+            Some(budget) => budget.evict(slice.bytes, remove)?,
             None => remove()?,
         }
         slice.cause.counter(&self.metrics).increment(events);
@@ -378,6 +312,16 @@ impl RetentionThread {
         }
         Ok(())
     }
+}
+
+fn exempt_warning(bytes_max: Option<u64>, exempt_bytes: u64) -> Option<String> {
+    let bytes_max = bytes_max.filter(|max| exempt_bytes > max / EXEMPT_SHARE_DIVISOR)?;
+    Some(format!(
+        "profiles, lists and other events that are never evicted take {} in addition to \
+         store.events_bytes_max ({})",
+        ByteSize(exempt_bytes),
+        ByteSize(bytes_max)
+    ))
 }
 
 fn log(report: &Report) {

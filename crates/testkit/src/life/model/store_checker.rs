@@ -48,7 +48,7 @@ impl<'m> StoreChecker<'m> {
         // Allow 1 % slack: sizes are approximate, and the model sees the relay's own events late.
         let is_reached = |limits: &&Limits| {
             let bytes = limits.counted_bytes(events, model.candidates());
-            limits.bytes_max.is_some_and(|max| model.has_disk_pressure || bytes > max / 100 * 99)
+            limits.bytes_max.is_some_and(|max| bytes > max / 100 * 99)
         };
         let has_limit = model.limits.iter().any(|limits| limits.bytes_max.is_some());
         let offered_bytes: u64 = model.ever_offered.iter().map(|&it| events[it].bytes).sum();
@@ -106,7 +106,7 @@ impl<'m> StoreChecker<'m> {
         };
         let (evicted, others): (Vec<_>, Vec<_>) = model.candidates().partition(is_evicted);
         let bytes: u64 = others.iter().map(|&number| events[number].bytes).sum();
-        let is_needless = !evicted.is_empty() && !model.has_disk_pressure && bytes < bytes_max / 2;
+        let is_needless = !evicted.is_empty() && bytes < bytes_max / 2;
         is_needless.then(|| format!("{} events are evicted, and {bytes} bytes left", evicted.len()))
     }
 

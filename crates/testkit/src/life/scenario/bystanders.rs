@@ -116,7 +116,6 @@ impl Scenario {
             let key = self.people.fresh_key();
             let created_at = self.now() - self.rng.random_range(0..span_s);
             let note = self.long_note(key, created_at);
-            self.history.insert(note, created_at);
             notes.push(note);
         }
         let url = self.site.start_upstream();
@@ -124,8 +123,9 @@ impl Scenario {
         let mut config = self.site.read_config();
         config["mirror"] = json!([{"url": url, "name": "large"}]);
         self.site.write_config(&config);
+        let before = self.settle();
         self.restart_and_await_mirror();
-        let stored = self.check_eviction_order();
+        let stored = self.check_load(&before, &notes, "a large mirror");
 
         self.restart_and_await_mirror();
         let count = |outcome| {

@@ -180,6 +180,13 @@ impl Deployment {
         assert!(status.success() && !log.contains("panicked"), "it stops with {status}: {log}");
     }
 
+    pub(super) fn kill(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            send_signal(process.pid(), Signal::KILL);
+            process.wait();
+        }
+    }
+
     /// Allocates an unused client IP address, which only ever appears in `X-Forwarded-For`.
     pub(super) fn new_ip(&mut self) -> Ipv4Addr {
         self.ips += 1;
@@ -315,7 +322,7 @@ fn await_message(client: &mut WsClient, verb: &str) -> Value {
     }
 }
 
-fn free_endpoint() -> RelayEndpoint {
+pub(super) fn free_endpoint() -> RelayEndpoint {
     RelayEndpoint::new(SocketAddr::from((Ipv4Addr::LOCALHOST, free_port())))
 }
 

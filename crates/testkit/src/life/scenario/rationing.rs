@@ -8,10 +8,10 @@ use super::people::REGULAR_USERS;
 use crate::life::events::EventIndex;
 use crate::life::{DAY, HOUR};
 
-const HISTORY_DAYS: u64 = 60;
+pub(super) const HISTORY_DAYS: u64 = 60;
 
 /// Long enough for a mirror to reconnect and catch up.
-const MIRROR_WAITS_S: [u64; 6] = [1, 10, 60, 300, 2, 60];
+pub(super) const MIRROR_WAITS_S: [u64; 6] = [1, 10, 60, 300, 2, 60];
 
 impl Scenario {
     /// The store is 10, 30 or 60 % full when the flood comes.
@@ -60,13 +60,8 @@ impl Scenario {
         }
 
         self.site.set_limit(self.site.bytes_max * 3 / 2);
-        let before = self.stored();
         self.site.restart();
         self.await_mirror();
-        let stored = self.settle();
-        if flood.iter().any(|spam| stored.contains(spam) && !before.contains(spam)) {
-            self.record_violation(Guarantee::History, "a backfill has brought in the flood");
-        }
         self.expect_history_left(&history, 0.5, "a flood that the upstream keeps for 15 weeks");
     }
 
@@ -118,12 +113,12 @@ impl Scenario {
         self.check_eviction_order();
     }
 
-    fn usual_bytes(&self) -> u64 {
+    pub(super) fn usual_bytes(&self) -> u64 {
         self.site.bytes_max / HISTORY_DAYS
     }
 
     /// Imports 60 days of notes, and returns those that are stored.
-    fn import_history(&mut self, percent: u64) -> Vec<EventIndex> {
+    pub(super) fn import_history(&mut self, percent: u64) -> Vec<EventIndex> {
         if self.plan.has_upstream {
             let mut config = self.site.read_config();
             config["mirror"][0]["name"] = json!("copy");
@@ -135,7 +130,7 @@ impl Scenario {
         self.history.keys().copied().collect()
     }
 
-    fn notes_of_new_keys(&mut self, bytes: u64, created_at: u64) -> Vec<EventIndex> {
+    pub(super) fn notes_of_new_keys(&mut self, bytes: u64, created_at: u64) -> Vec<EventIndex> {
         let mut notes = Vec::new();
         while self.people.bytes(&notes) < bytes {
             let key = self.people.fresh_key();
@@ -165,21 +160,26 @@ impl Scenario {
         flood
     }
 
-    fn await_mirror(&mut self) {
+    pub(super) fn await_mirror(&mut self) {
         for wait_s in MIRROR_WAITS_S {
             self.skip(wait_s);
         }
         self.site.endpoint.await_metric(r#"zeolite_mirror_live{mirror="copy"}"#, 1);
     }
 
-    fn mirrored(&self, outcome: &str) -> u64 {
+    pub(super) fn mirrored(&self, outcome: &str) -> u64 {
         let series =
             format!("zeolite_mirror_events_total{{mirror=\"copy\",outcome=\"{outcome}\"}}");
         self.site.endpoint.metric(&series)
     }
 
     /// Checks which fraction of the imported history is still stored.
-    fn expect_history_left(&mut self, history: &[EventIndex], fraction_min: f64, cause: &str) {
+    pub(super) fn expect_history_left(
+        &mut self,
+        history: &[EventIndex],
+        fraction_min: f64,
+        cause: &str,
+    ) {
         let stored = self.settle();
         self.prune_history(&stored);
         let left = self.people.bytes(history.iter().filter(|number| stored.contains(number)));

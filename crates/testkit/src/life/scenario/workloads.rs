@@ -6,10 +6,11 @@ use rand::RngExt;
 use rand::seq::SliceRandom;
 use serde_json::{Value, json};
 
-use super::Scenario;
-use super::deployment::{Rejection, read_mib};
+use super::deployment::Rejection;
 use super::guarantees::Guarantee;
 use super::people::REGULAR_USERS;
+use super::{SMALLEST_LIMIT_BYTES, Scenario};
+use crate::life::events::EventIndex;
 use crate::life::setup::Purpose;
 use crate::life::{DAY, HOUR};
 
@@ -104,10 +105,8 @@ impl Scenario {
         self.log_step(format_args!(
             "import of {bytes} bytes of {span_s} s, {order}, {only_author:?}"
         ));
-        let events = &self.people.events;
-        let lines = Vec::from_iter(notes.iter().map(|&note| events[note].text.as_str()));
-        self.site.machine.dir.write("archive.ndjson", lines.join("\n"));
-        self.history.extend(notes.iter().map(|&note| (note, events[note].created_at)));
+        self.write_archive(&notes);
+        let before = self.settle();
         let output = self.site.run("import archive.ndjson");
         // A smaller import may or may not fit, depending on what is already stored.
         let codes: &[i32] = if bytes >= 2 * self.site.bytes_max { &[3] } else { &[0, 3] };
@@ -117,12 +116,19 @@ impl Scenario {
                 format!("the import exits with {}: {}", output.code, output.stderr),
             );
         }
-        self.check_eviction_order();
+        self.check_load(&before, &notes, "an import");
+    }
+
+    pub(super) fn write_archive(&self, numbers: &[EventIndex]) {
+        let events = &self.people.events;
+        let lines = Vec::from_iter(numbers.iter().map(|&number| events[number].text.as_str()));
+        self.site.machine.dir.write("archive.ndjson", lines.join("\n"));
     }
 
     /// Another program's log grows until little or nothing of the disk is left, and is removed a day later.
     pub(super) fn foreign_file_fills_disk(&mut self) {
-        self.run_traffic(BATCHES_PER_LIMIT + 2, 20 * DAY);
+        let batches = self.pick(&[4, 8]);
+        self.run_traffic(batches, 20 * DAY);
         self.check_no_false_alarm();
         let left_bytes = self.pick(&[0, 1 << 20, 3 << 20]);
         self.log_step(format_args!("a foreign file leaves {left_bytes} bytes of the disk"));
@@ -137,27 +143,25 @@ impl Scenario {
             rejections = self.publish_with_retries();
         }
 
-        // Eviction helps only if the store is larger than its reserve and the disk isn't full.
-        let can_make_room = self.plan.bytes_max.is_none() && left_bytes > 0;
-        if can_make_room {
-            self.expect_no_rejection(&rejections);
-        } else if let Some((_, reason)) = rejections.first() {
+        if let Some((_, reason)) = rejections.first() {
             self.expect_status_problem(&format!("a note gets {reason}"));
         }
         if !self.await_search_index() {
             self.expect_status_problem("search is stalled");
         }
         let lost = self.prune_history(&self.stored());
-        if lost > 0.5 {
+        if lost > 0.0 {
             let what = format!("a foreign file has cost {:.0} % of the history", 100.0 * lost);
             self.record_violation(Guarantee::Unattended, what);
         }
-        self.check_advised_limit();
+        if !rejections.is_empty() && self.plan.bytes_max.is_none() && left_bytes > 0 {
+            self.operator_lowers_limit();
+        }
         self.log_step("the foreign file is removed");
         fs::remove_file(path).expect("the file is ours");
         self.skip(61);
         self.skip(61);
-        if self.site.run("status").stdout.contains("disk_pressure") {
+        if self.site.run("status").stdout.contains("store_full") {
             self.record_violation(Guarantee::Status, "the disk is still reported as full");
         }
     }
@@ -176,16 +180,22 @@ impl Scenario {
         rejections
     }
 
-    /// A lower size limit frees no disk space, so `status` must not advise one that evicts events.
-    fn check_advised_limit(&mut self) {
+    /// Follows the advice of `status`, and expects the full disk to accept notes again.
+    fn operator_lowers_limit(&mut self) {
         let status = self.site.run("status").stdout;
-        let advised = status.split_once(" about \"").and_then(|(_, rest)| read_mib(rest));
-        let evicts = advised.is_some_and(|bytes| bytes < self.people.bytes(&self.stored()));
-        if evicts || status.contains("lower `store.events_bytes_max`") {
-            self.record_violation(
-                Guarantee::Status,
-                format!("status advises a lower limit: {status}"),
-            );
+        if !status.contains("set `store.events_bytes_max` well below") {
+            let what = format!("status does not say how to make space: {status}");
+            self.record_violation(Guarantee::Status, what);
         }
+        self.log_step("the operator lowers the limit");
+        self.site.set_limit(SMALLEST_LIMIT_BYTES);
+        self.site.restart();
+        self.check_eviction_order();
+        let rejections = self.publish_with_retries();
+        self.expect_no_rejection(&rejections);
+        // That may evict all of someone's notes, and then the profile.
+        let stored = self.stored();
+        self.people.profiles.retain(|_, profile| stored.contains(profile));
+        self.people.user_data.retain(|number| stored.contains(number));
     }
 }

@@ -31,7 +31,6 @@ impl Simulation {
         match fault {
             Fault::DiskFills { free_blocks } => {
                 self.machine.limit_free_blocks(Some(free_blocks));
-                self.model(Role::Main).has_disk_pressure = true;
             }
             Fault::ProgramCrashes => self.machine.dir.write("policy-crashes", ""),
             Fault::Down(role) => self.stop(role, Signal::KILL),

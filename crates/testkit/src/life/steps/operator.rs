@@ -22,8 +22,7 @@ impl Simulation {
 
     /// Fills a half-empty store to a little under or over its limit. The exit code must tell which.
     pub(super) fn operator_imports_near_limit(&mut self) {
-        let is_disturbed = self.has_fault || self.relay(Role::Main).model.has_disk_pressure;
-        let Some(bytes_max) = self.limits.bytes_max.filter(|_| !is_disturbed) else { return };
+        let Some(bytes_max) = self.limits.bytes_max.filter(|_| !self.has_fault) else { return };
         // A mirror or another node could add events in the meantime.
         let is_stopped = self.rng.random() || self.setup.roles().len() > 1;
         let (percent, expected_code) = self.pick(&[(90, 0), (110, 3)]);

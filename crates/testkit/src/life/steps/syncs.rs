@@ -51,7 +51,12 @@ impl Simulation {
             let disturbance = self.pick(&disturbances);
             self.run_disturbed_sync(&line, &source, disturbance);
         }
-        let last = self.run_ok(Role::Main, &line);
+        // The run that the size limit stops fails, and the next one succeeds.
+        let mut last = self.run(Role::Main, &line);
+        if last.code != 0 {
+            assert!(is_stopped_by_limit(&last.stderr), "{last:?}");
+            last = self.run_ok(Role::Main, &line);
+        }
         assert!(last.stderr.contains("rules: the running relay's"), "{last:?}");
 
         // The model must find a reason for every event that is missing after this exit code.
@@ -87,11 +92,15 @@ impl Simulation {
         let pid = sync.id();
         let ended = sync.wait_with_output().expect("it is ours");
         let (code, stderr) = (ended.status.code(), String::from_utf8_lossy(&ended.stderr));
-        assert!(
-            code == expected_code || (may_finish_first && code == Some(0)),
-            "{code:?}: {stderr}"
-        );
-        assert!(code != Some(1) || stderr.contains("the relay stopped"), "{stderr}");
+        if code == Some(1) && is_stopped_by_limit(&stderr) {
+            self.log_step("  the size limit stops it");
+        } else {
+            assert!(
+                code == expected_code || (may_finish_first && code == Some(0)),
+                "{code:?}: {stderr}"
+            );
+            assert!(code != Some(1) || stderr.contains("the relay stopped"), "{stderr}");
+        }
         if !self.is_running(Role::Main) {
             self.start(Role::Main);
         }
@@ -122,4 +131,8 @@ impl Simulation {
             .skip(1)
             .any(|rest| rest.split(|c: char| !c.is_ascii_digit()).next() == Some(&pid.to_string()))
     }
+}
+
+fn is_stopped_by_limit(stderr: &str) -> bool {
+    stderr.contains("the size limit left out")
 }

@@ -5,6 +5,7 @@ use zeolite_proto::{Event, Outcome, Timestamp, Verified};
 use crate::conn::recent_activity::RecentEvent;
 use crate::ingest::origin::Origin;
 use crate::ingest::throttle::daily_quota::{Debit, Reservations};
+use crate::ingest::throttle::loads::{Charged, Ticket};
 
 #[derive(Default)]
 pub(crate) struct AdmitBatch {
@@ -12,6 +13,7 @@ pub(crate) struct AdmitBatch {
     /// In the order of admission.
     pub(crate) entries: Vec<Entry>,
     pub(crate) reservations: Reservations,
+    pub(crate) charged: Charged,
 }
 
 pub(crate) struct Entry {
@@ -41,6 +43,8 @@ pub(crate) struct StoreCandidate {
     pub(crate) sent: Option<RecentEvent>,
     /// The charge against the sender's daily quota and the write budget, if any.
     pub(crate) debit: Option<Debit>,
+    /// The charge against the load of an import or a mirror, if any.
+    pub(crate) ticket: Option<Ticket>,
     /// The store's decision. It stays `None` for a deletion request that takes several batches.
     pub(crate) outcome: Option<Outcome>,
 }

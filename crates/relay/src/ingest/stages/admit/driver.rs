@@ -83,6 +83,9 @@ pub(crate) fn run(stage: Stage<AdmitterStage>, inbox: &Receiver<AdmitterInput>) 
     if let Some(quota) = &state.daily_quota {
         quota.save();
     }
+    if let Some(loads) = &state.loads {
+        loads.save();
+    }
     state.admitter
 }
 

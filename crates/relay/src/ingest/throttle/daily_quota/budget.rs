@@ -1,16 +1,18 @@
 //! The write budget of a store with a size limit. Eviction is oldest first, so every byte written
-//! displaces a byte of history, sooner or later. The budget bounds how fast that can happen.
+//! displaces a byte of history, sooner or later. The budget bounds how fast clients can cause that.
 //!
 //! It is a token bucket that holds 3/8 of the limit, and refills at twice the usual traffic. Anyone
-//! may spend the first three quarters. The last quarter is rationed by [`Standing`], so that a flood
-//! runs dry before the regular users do:
+//! may spend the first three quarters. The last quarter is rationed, with a reserve for each
+//! [`Standing`], so that a flood runs dry before the regular users do:
 //!
 //! ```text
 //! full                                          4/16    3/16          1/16        0
 //!  |----------------- anyone --------------------|- new -|-- messages --|- regular -|
 //! ```
 //!
-//! Catching up after an outage is paid from the *arrears*: the usual traffic that has not arrived.
+//! A rank spends its own reserve first, and then the reserves to its left. An IP address and an
+//! author may each have used 1/600 of what is left to their rank. The 300 addresses of a flood
+//! therefore take at most 1 - (1 - 1/600)^300 of it, which is 39 %.
 //!
 //! This is a pure state machine. The caller supplies the time, and looks up who is known.
 
@@ -20,29 +22,14 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use zeolite_proto::Timestamp;
 
-use super::kept_out::{KeptOut, Period};
+use crate::ingest::throttle::usual_traffic::{DAY_S, WEEK_DAYS, accrued, idle_rate, sustained};
 
-pub(super) const DAY_S: u64 = 86_400;
+/// In the rationed quarter, an IP address or an author may have used 1/N of what is left to their rank.
+const SHARE_DIVISOR: u64 = 600;
 
-const WEEK_DAYS: usize = 7;
-
-/// Traffic becomes usual once it has lasted this many days in a row. A median would not do: two
-/// short floods that each cross midnight also touch four days.
-const USUAL_AFTER_DAYS: usize = 4;
-
-/// A run of this many days may wrap around the week, so that a quiet weekend does not split it. A
-/// shorter one would join two floods at opposite ends of the week.
-const WORKING_DAYS: usize = 5;
-
-/// An idle relay's bucket refills as if its traffic filled the store in this many days.
-const IDLE_FILL_DAYS: u64 = 365;
-
-/// In the rationed quarter, a key or an IP address may have used 1/N of what is open to it.
-const SHARE_DIVISOR: u64 = 2;
-
-/// A sender of messages gets a smaller share, since only the IP address tells spam apart. It shrinks
-/// with the square of what is left, so N addresses that take theirs in turn leave 40/(N + 40).
-const MESSAGE_SHARE_DIVISOR: u64 = 40;
+/// What a user writes on an ordinary day. 1/600 of a small budget is less than one event, so a share is
+/// at least this, times the square of the fraction that is left of the rank's own reserve.
+const ORDINARY_DAY_BYTES: f64 = 32_768.0;
 
 /// The width of [`RecentBytes`], 256 KiB per row. One sender in 10,000 collides in both rows with a
 /// flood from 300 addresses.
@@ -52,48 +39,25 @@ const COUNTERS: usize = 1 << 15;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Write {
     pub(super) bytes: u64,
-    pub(super) route: Route,
-    pub(super) created_at: Timestamp,
+    /// The client's IP address, or its connection if that is hidden. `None` for another cluster node,
+    /// which has already acknowledged the event.
+    pub(super) sender: Option<u64>,
     /// The author, or the recipient if the event has a one-time key.
     pub(super) party: u64,
     pub(super) is_message: bool,
-    /// Set if the event was created over an hour ago.
-    pub(super) is_late: bool,
     /// Set for deletion and vanish requests. They are never evicted, so they must not become usual
-    /// traffic or be paid from the arrears, or they could fill the disk.
+    /// traffic, or they could fill the disk.
     pub(super) is_request: bool,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) enum Route {
-    /// A client, by its IP address, or by its connection if that is hidden.
-    Client(u64),
-    Mirror {
-        upstream: u64,
-        /// Set during an initial sync, and the backfill after a limit or rule was relaxed.
-        is_backfill: bool,
-    },
-    /// Another cluster node, which has already acknowledged the event.
-    #[default]
-    Node,
-}
-
-/// Who an event is from, as far as the rationed quarter is concerned.
+/// Who an event is from, as far as the rationed quarter is concerned. Indexes the reserves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
-    /// A known author within their share.
-    Regular,
-    /// A message to a known recipient whose inbox is within its share.
-    Message,
+pub(super) enum Standing {
     Unknown,
-}
-
-/// What an accepted event is paid from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Account {
-    Bucket,
-    Arrears,
-    Free,
+    /// A message to a known recipient whose inbox is not being flooded.
+    Message,
+    /// A known author.
+    Regular,
 }
 
 /// The events that were rejected since the bucket last went a day without rejecting any.
@@ -113,9 +77,10 @@ pub(super) struct Budget {
     bytes_max: u64,
     /// The Unix time up to which the bucket has been refilled.
     at: u64,
-    /// How far the bucket is from full. Raising the limit therefore takes effect at once.
+    /// The used part of the first three quarters. Raising the limit therefore takes effect at once.
     spent: u64,
-    arrears: u64,
+    /// The used part of each [`Standing`]'s reserve.
+    reserves_spent: [u64; 3],
     /// The bytes paid from the bucket today (UTC), and on the preceding days, oldest first.
     today: u64,
     days: Vec<u64>,
@@ -125,7 +90,6 @@ pub(super) struct Budget {
     /// The store's size when it was last observed, less what has been evicted since.
     stored_bytes: u64,
     rejected: Rejected,
-    kept_out: KeptOut,
     #[serde(skip)]
     recent: RecentBytes,
 }
@@ -138,11 +102,16 @@ impl Budget {
 
     pub(super) fn set_limit(&mut self, bytes_max: u64) {
         if bytes_max > self.bytes_max {
-            self.kept_out.reopen();
+            let rationed = std::mem::take(&mut self.reserves_spent);
+            self.spent = rationed.into_iter().fold(self.spent, u64::saturating_add);
             self.rejected = Rejected::default();
         }
         self.bytes_max = bytes_max;
-        self.spent = self.spent.min(self.capacity());
+        self.spent = self.spent.min(self.unrationed_bytes());
+        let reserves = self.reserves();
+        for (spent, reserve) in self.reserves_spent.iter_mut().zip(reserves) {
+            *spent = reserve.min(*spent);
+        }
         // The excess may have been evicted since the budget was saved, which earns no refund.
         self.stored_bytes = self.stored_bytes.min(bytes_max);
     }
@@ -156,11 +125,24 @@ impl Budget {
     }
 
     pub(super) fn left(&self) -> u64 {
-        self.capacity().saturating_sub(self.spent)
+        self.unrationed_bytes() - self.spent + self.reserves_left().iter().sum::<u64>()
     }
 
     fn rationed_bytes(&self) -> u64 {
         self.capacity() / 4
+    }
+
+    fn unrationed_bytes(&self) -> u64 {
+        self.capacity() - self.rationed_bytes()
+    }
+
+    fn reserves(&self) -> [u64; 3] {
+        [1, 2, 1].map(|quarters| self.rationed_bytes() / 4 * quarters)
+    }
+
+    fn reserves_left(&self) -> [u64; 3] {
+        let reserves = self.reserves();
+        std::array::from_fn(|rank| reserves[rank] - self.reserves_spent[rank])
     }
 
     pub(super) fn usual_bytes_per_day(&self) -> u64 {
@@ -168,10 +150,7 @@ impl Budget {
         for (day, bytes) in week.iter_mut().zip(&self.days) {
             *day = *bytes;
         }
-        let sustained = week.windows(USUAL_AFTER_DAYS).filter_map(|run| run.iter().min());
-        let on_working_days = (0..WEEK_DAYS)
-            .filter_map(|first| week.iter().cycle().skip(first).take(WORKING_DAYS).min());
-        sustained.chain(on_working_days).copied().fold(self.history_bytes_per_day, u64::max)
+        sustained(&week).max(self.history_bytes_per_day)
     }
 
     /// Refills the bucket, and returns whether a new day has begun. Follows the clock backwards.
@@ -180,19 +159,10 @@ impl Budget {
         if now <= since {
             return false;
         }
-        let usual = self.usual_bytes_per_day();
-        let refill = usual.max(self.bytes_max / IDLE_FILL_DAYS).saturating_mul(2);
-        self.spent = self.spent.saturating_sub(accrued(refill, since, now));
+        let rate = self.usual_bytes_per_day().max(idle_rate(self.bytes_max)).saturating_mul(2);
+        self.refill(accrued(rate, since, now));
 
         let new_days = (now / DAY_S - since / DAY_S).min(WEEK_DAYS as u64);
-        // A day that is short by less than a quarter was no outage: the bucket covers that much.
-        if new_days > 0 && self.today >= usual - usual / 4 {
-            self.arrears = 0;
-        }
-        // Allow a quarter more, too, since `usual` is an estimate and its error adds up in an outage.
-        // A young store's daily volume is extrapolated from hours, and must not be banked for days.
-        let expected = usual.saturating_add(usual / 4).min(self.stored_bytes);
-        self.arrears = self.arrears.saturating_add(accrued(expected, since, now));
         for _ in 0..new_days {
             self.days.push(std::mem::take(&mut self.today));
             self.recent.halve();
@@ -204,135 +174,97 @@ impl Budget {
         new_days > 0
     }
 
+    /// Fills the bucket from the bottom, so that the regular users' reserve recovers first.
+    fn refill(&mut self, mut bytes: u64) {
+        for spent in self.reserves_spent.iter_mut().rev().chain([&mut self.spent]) {
+            let part = bytes.min(*spent);
+            *spent -= part;
+            bytes -= part;
+        }
+    }
+
     /// Refunds the space that deletions, bans and expiry have freed, since filling it again
-    /// displaces nothing. The surplus lets mirrors bring back what the store has lost.
+    /// displaces nothing.
     pub(super) fn observe_size(&mut self, stored_bytes: u64) {
         let freed = self.stored_bytes.saturating_sub(stored_bytes);
         self.stored_bytes = stored_bytes;
-        self.arrears = self.arrears.saturating_add(freed.saturating_sub(self.spent));
-        self.spent = self.spent.saturating_sub(freed);
+        self.refill(freed);
         if freed > 0 && self.left() >= self.capacity() / 2 {
             self.rejected = Rejected::default();
         }
     }
 
     /// Eviction shrinks the store too, but earns no refund.
-    pub(super) fn on_evicted(&mut self, bytes: u64, watermark: Option<Timestamp>) {
+    pub(super) fn on_evicted(&mut self, bytes: u64) {
         self.stored_bytes = self.stored_bytes.saturating_sub(bytes);
-        self.kept_out.forget_through(watermark.unwrap_or_default());
-    }
-
-    pub(super) fn has_rejected_from(&self, upstream: u64) -> bool {
-        self.kept_out.has_upstream(upstream)
     }
 
     /// Whether a write of this size reaches the rationed quarter.
     pub(super) fn is_low(&self, bytes: u64) -> bool {
-        self.left() < self.rationed_bytes().saturating_add(bytes)
+        self.unrationed_bytes() - self.spent < bytes
     }
 
-    /// Decides on an event, and returns `None` to reject it. Follow with [`Self::pay`] or
+    /// Returns the rank that pays for an event, or `None` to reject it. Follow with [`Self::pay`] or
     /// [`Self::reject`]. `is_known` says whether the event's party was here before any flood. It
     /// reads the store, so it is called only while events are rationed.
-    pub(super) fn decide(&self, write: &Write, is_known: &dyn Fn() -> bool) -> Option<Account> {
-        let is_arrear = write.is_late && !write.is_request && write.bytes <= self.arrears;
-        let sender = match write.route {
-            Route::Node if is_arrear => return Some(Account::Arrears),
-            Route::Node => return Some(Account::Bucket),
-            Route::Client(sender) => Some(sender),
-            Route::Mirror { upstream, is_backfill } => {
-                match self.kept_out.period(upstream, write.created_at, Timestamp(self.at)) {
-                    Period::Open if is_backfill => return Some(Account::Free),
-                    Period::Open if is_arrear => return Some(Account::Arrears),
-                    Period::Closed if self.standing(write, is_known) != Standing::Regular => {
-                        return None;
-                    }
-                    Period::Open | Period::Rationed | Period::Closed => None,
-                }
-            }
+    pub(super) fn decide(&self, write: &Write, is_known: &dyn Fn() -> bool) -> Option<Standing> {
+        let Some(sender) = write.sender.filter(|_| self.is_low(write.bytes)) else {
+            return Some(Standing::Unknown);
         };
-        if write.bytes == 0 || !self.is_low(write.bytes) {
-            return Some(Account::Bucket);
-        }
-
-        let quarter = self.rationed_bytes() / 4;
-        let left = self.left().checked_sub(write.bytes)?;
-        let by_sender = sender.map_or(0, |sender| self.recent.get(sender));
-        let fits = |floor: u64, used: u64, divisor: u64| {
-            left.checked_sub(floor).is_some_and(|available| used <= available / divisor)
-        };
-        let is_accepted = match self.standing(write, is_known) {
-            Standing::Regular => true,
-            Standing::Message => {
-                let divisor = quarter.saturating_mul(2 * MESSAGE_SHARE_DIVISOR)
-                    / left.saturating_sub(quarter).max(1);
-                fits(3 * quarter, by_sender, SHARE_DIVISOR)
-                    || fits(quarter, by_sender, divisor.max(MESSAGE_SHARE_DIVISOR))
-            }
-            Standing::Unknown if write.is_message => {
-                fits(3 * quarter, by_sender, MESSAGE_SHARE_DIVISOR)
-            }
-            Standing::Unknown => {
-                fits(3 * quarter, by_sender.max(self.recent.get(write.party)), SHARE_DIVISOR)
-            }
-        };
-        is_accepted.then_some(Account::Bucket)
+        let standing = self.standing(write, is_known);
+        let (rank, left) = (standing as usize, self.reserves_left());
+        let available = left[..=rank].iter().sum::<u64>().checked_sub(write.bytes)?;
+        let fraction_left = left[rank] as f64 / self.reserves()[rank] as f64;
+        let share_min = (ORDINARY_DAY_BYTES * fraction_left.powi(2)) as u64;
+        let share = (available / SHARE_DIVISOR).max(share_min);
+        // A message's party is its recipient, who has no say in how much arrives.
+        let by_author = if write.is_message { 0 } else { self.recent.get(write.party) };
+        (self.recent.get(sender).max(by_author) <= share).then_some(standing)
     }
 
     fn standing(&self, write: &Write, is_known: &dyn Fn() -> bool) -> Standing {
-        // An inbox's share doesn't shrink with the bucket, since its owner has no say in its use.
-        let (standing, open) = if write.is_message {
-            (Standing::Message, self.rationed_bytes())
+        // Only the inbox gives away a flood of messages that hides its IP addresses.
+        let is_flooded_inbox =
+            write.is_message && self.recent.get(write.party) > self.rationed_bytes() / 2;
+        if is_flooded_inbox || !is_known() {
+            Standing::Unknown
+        } else if write.is_message {
+            Standing::Message
         } else {
-            (Standing::Regular, self.rationed_bytes().min(self.left()))
-        };
-        let is_in_share = self.recent.get(write.party) <= open / SHARE_DIVISOR;
-        if is_in_share && is_known() { standing } else { Standing::Unknown }
-    }
-
-    pub(super) fn pay(&mut self, write: &Write, account: Account, bytes: u64) {
-        if account == Account::Free {
-            return;
-        }
-        self.arrears = self.arrears.saturating_sub(bytes);
-        if account == Account::Bucket {
-            // An import on another node must not lock out this node's regular users.
-            let spared =
-                if matches!(write.route, Route::Node) { self.rationed_bytes() / 4 } else { 0 };
-            self.spend(bytes.min(self.left().saturating_sub(spared)));
-            self.today = self.today.saturating_add(if write.is_request { 0 } else { bytes });
-            self.recent.update(write, |used| used.saturating_add(bytes));
+            Standing::Regular
         }
     }
 
-    /// Takes bytes from the bucket without attributing them to anyone.
-    pub(super) fn spend(&mut self, bytes: u64) {
-        self.spent = self.spent.saturating_add(bytes).min(self.capacity());
+    pub(super) fn pay(&mut self, write: &Write, standing: Standing, bytes: u64) {
+        self.today = self.today.saturating_add(if write.is_request { 0 } else { bytes });
+        let unrationed = bytes.min(self.unrationed_bytes() - self.spent);
+        self.spent += unrationed;
+        // What another node has accepted, such as an import, must not lock out this node's users.
+        let Some(sender) = write.sender else { return };
+        self.recent.update([sender, write.party], |used| used.saturating_add(bytes));
+        let (mut due, left) = (bytes - unrationed, self.reserves_left());
+        for rank in (0..=standing as usize).rev() {
+            let part = due.min(left[rank]);
+            self.reserves_spent[rank] += part;
+            due -= part;
+        }
     }
 
-    /// Reverses [`Self::pay`] for an event that the store did not keep.
-    pub(super) fn repay(&mut self, write: &Write, account: Account, bytes: u64) {
-        match account {
-            Account::Free => {}
-            Account::Arrears => self.arrears = self.arrears.saturating_add(bytes),
-            Account::Bucket => {
-                self.spent = self.spent.saturating_sub(bytes);
-                self.today = self.today.saturating_sub(if write.is_request { 0 } else { bytes });
-                self.recent.update(write, |used| used.saturating_sub(bytes));
-            }
-        }
+    /// Reverses [`Self::pay`] for a client's event that the store did not keep.
+    pub(super) fn repay(&mut self, write: &Write, bytes: u64) {
+        self.refill(bytes);
+        self.today = self.today.saturating_sub(if write.is_request { 0 } else { bytes });
+        self.recent.update(write.sender.into_iter().chain([write.party]), |used| {
+            used.saturating_sub(bytes)
+        });
     }
 
     pub(super) fn reject(&mut self, write: &Write, is_known: &dyn Fn() -> bool) {
-        if let Route::Mirror { upstream, .. } = write.route {
-            let now = Timestamp(self.at);
-            // A flood that is offered again is no news.
-            if self.kept_out.period(upstream, write.created_at, now) == Period::Closed {
-                return;
-            }
-            self.kept_out.add(upstream, write.created_at, now);
-        }
         let of_regulars = u64::from(self.standing(write, is_known) != Standing::Unknown);
+        // Otherwise a flood's addresses would look like ordinary users when they return.
+        if let Some(sender) = write.sender {
+            self.recent.update([sender], |used| used.saturating_add(write.bytes));
+        }
         let rejected = self.rejected;
         self.rejected = Rejected {
             events: rejected.events.saturating_add(1),
@@ -350,13 +282,7 @@ impl Budget {
     }
 }
 
-/// What accrues between two times. It rounds the totals, so short steps add up to the full rate.
-fn accrued(bytes_per_day: u64, since: u64, now: u64) -> u64 {
-    let total = |time: u64| u128::from(bytes_per_day) * u128::from(time) / u128::from(DAY_S);
-    u64::try_from(total(now) - total(since)).unwrap_or(u64::MAX)
-}
-
-/// The bytes that each sender and party has written lately: a count-min sketch with two rows, which
+/// The bytes that each sender has sent lately, and each party has stored: a count-min sketch with two rows, which
 /// is halved every day. It takes constant memory however many keys a flood uses.
 #[derive(Clone, Debug)]
 struct RecentBytes(Vec<u64>);
@@ -377,15 +303,9 @@ impl RecentBytes {
         self.0[first].min(self.0[second])
     }
 
-    fn update(&mut self, write: &Write, change: impl Fn(u64) -> u64) {
-        let mut update_key = |key| {
-            for counter in Self::counters(key) {
-                self.0[counter] = change(self.0[counter]);
-            }
-        };
-        update_key(write.party);
-        if let Route::Client(sender) = write.route {
-            update_key(sender);
+    fn update(&mut self, keys: impl IntoIterator<Item = u64>, change: impl Fn(u64) -> u64) {
+        for counter in keys.into_iter().flat_map(Self::counters) {
+            self.0[counter] = change(self.0[counter]);
         }
     }
 

@@ -4,19 +4,19 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use zeolite_policy::{Policy, client_group};
 use zeolite_proto::{EventRef, Prefix, PubKey, Reason, Seq, StorageLimit, Timestamp};
-use zeolite_store::{SliceBudget, Store, event_bytes};
+use zeolite_store::Store;
 
-use super::budget::{Account, Budget, DAY_S, Route, Write};
+use super::budget::{Budget, Standing, Write};
+use super::is_request;
 use super::lookups::{Lookups, Party};
 use super::usage::ipv6_site_prefix;
-use super::{SAVES_PER_QUOTA, is_exempt, is_request};
 use crate::ingest::origin::{Origin, Source};
+use crate::ingest::throttle::usual_traffic::DAY_S;
 use crate::metrics::Metrics;
 use crate::system::clock;
 
@@ -26,12 +26,8 @@ const OVER_BUDGET: Reason = Reason::of_limit(
     "this relay is receiving more than it can keep; try again later, or use another relay",
 );
 
-/// An event of this age, in seconds, may be part of a catch-up.
-const LATE_S: u64 = 3_600;
-
-/// Bounds the delay at startup for charging what was stored after the last save.
-const RECOVERY_BUDGET: SliceBudget =
-    SliceBudget { events_max: usize::MAX, time_max: Duration::from_millis(200) };
+/// The budget is saved before the commit that would leave 1/N of its capacity unaccounted for.
+const SAVES_PER_CAPACITY: u64 = 32;
 
 /// Which part of the store is history. The eviction journal keeps this up to date.
 #[derive(Default)]
@@ -51,7 +47,6 @@ pub(crate) struct BudgetSetup<'a> {
     /// The value of `store.events_bytes_max`.
     pub(crate) bytes_max: u64,
     pub(crate) store: &'a Store,
-    pub(crate) policy: &'a Policy,
     pub(crate) metrics: &'a Arc<Metrics>,
     pub(crate) established: Arc<Established>,
     /// Returns when the last event arrived, and the daily volume of the stored history. It samples
@@ -61,7 +56,7 @@ pub(crate) struct BudgetSetup<'a> {
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedBudget {
-    /// The last event that `bucket` accounts for.
+    /// The last committed event.
     last_seq: u64,
     bucket: Budget,
 }
@@ -69,7 +64,7 @@ pub(super) struct SavedBudget {
 /// The provisional charge for one event.
 pub(super) struct Payment {
     write: Write,
-    account: Account,
+    standing: Standing,
     paid_bytes: u64,
 }
 
@@ -100,16 +95,15 @@ impl StoreBudget {
         let BudgetSetup { bytes_max, store, .. } = setup;
         // A budget that is ahead of the log belongs to a store that a backup has replaced.
         let saved = saved.filter(|saved| saved.last_seq <= store.last_seq().0);
-        let SavedBudget { last_seq, bucket: mut budget } = saved.unwrap_or_else(|| {
+        let mut budget = saved.map(|saved| saved.bucket).unwrap_or_else(|| {
             let (last_arrival, bytes_per_day) = (setup.read_history)();
             let mut bucket = Budget::new(bytes_max, last_arrival);
             bucket.set_history(bytes_per_day);
             bucket.observe_size(store.stored_bytes().unwrap_or_default());
-            SavedBudget { last_seq: store.last_seq().0, bucket }
+            bucket
         });
         budget.set_limit(bytes_max);
         budget.advance(clock::steady());
-        budget.spend(unaccounted_bytes(&setup, Seq(last_seq), admins));
         let lookups = Lookups::new(store, admins);
         let opened = Self {
             store: store.clone(),
@@ -123,8 +117,8 @@ impl StoreBudget {
         opened
     }
 
-    /// Whether the event is charged at all. Old events are not while a new store is being filled,
-    /// since they become its history instead of displacing any.
+    /// Whether the event is charged at all. The relay's own events are not. Nor are old events while a
+    /// new store is being filled: they become its history, and displace none.
     pub(super) fn applies(
         &self,
         origin: &Origin,
@@ -132,18 +126,11 @@ impl StoreBudget {
         policy: &Policy,
         now: Timestamp,
     ) -> bool {
-        // A shortcut for bulk downloads, which `Budget::decide` would accept for free.
-        if let Source::Mirror(batch, _) = &origin.source
-            && batch.upstream.is_backfilling()
-            && !self.state.lock().budget.has_rejected_from(batch.upstream.url_hash)
-        {
-            return false;
-        }
         let is_filling = self.established.through() == Seq::ZERO
             || (origin.is_from_node() && self.established.is_importing.load(Ordering::Relaxed));
-        !(origin.is_import()
-            || (is_filling && event.is_older(DAY_S, now))
-            || origin.responsible_member(event, policy).is_some())
+        !origin.is_import()
+            && !(is_filling && event.is_older(DAY_S, now))
+            && origin.responsible_member(event, policy).is_none()
     }
 
     pub(super) fn charge(
@@ -152,16 +139,15 @@ impl StoreBudget {
         event: EventRef<'_>,
         bytes: u64,
         now: Timestamp,
+        removes_events: &dyn Fn() -> bool,
     ) -> Result<Payment, Reason> {
         let party = Party::of(event);
         let is_message = matches!(party, Party::Recipient(_));
         let write = Write {
             bytes,
-            route: self.route(origin, is_message),
-            created_at: event.created_at(),
+            sender: self.sender(origin),
             party: self.hasher.hash_one(party),
             is_message,
-            is_late: event.is_older(LATE_S, now),
             is_request: is_request(event),
         };
         let mut state = self.state.lock();
@@ -171,9 +157,8 @@ impl StoreBudget {
             self.observe_size(budget);
         }
         let is_known = || lookups.is_known(party, self.established.through());
-        let as_request =
-            || (write.is_request && lookups.removes_events(event)).then_some(Account::Bucket);
-        let Some(account) = budget.decide(&write, &is_known).or_else(as_request) else {
+        let as_request = || removes_events().then_some(Standing::Regular);
+        let Some(standing) = budget.decide(&write, &is_known).or_else(as_request) else {
             *is_save_due |= budget.shortfall().is_none();
             budget.reject(&write, &is_known);
             self.metrics.write_budget_rejected.increment(1);
@@ -181,35 +166,34 @@ impl StoreBudget {
         };
         // A node's event cannot be rejected, so it needs no reservation.
         let paid_bytes = if origin.is_from_node() { 0 } else { bytes };
-        budget.pay(&write, account, paid_bytes);
-        *unsaved_bytes += if account == Account::Free { 0 } else { bytes };
-        Ok(Payment { write, account, paid_bytes })
+        budget.pay(&write, standing, paid_bytes);
+        *unsaved_bytes += bytes;
+        Ok(Payment { write, standing, paid_bytes })
     }
 
-    fn route(&self, origin: &Origin, is_message: bool) -> Route {
-        match &origin.source {
-            Source::Client { conn, .. } => {
-                let address = conn.rate_limit_key();
-                let site = ipv6_site_prefix(address).filter(|_| !conn.client.is_hidden());
-                let sender: IpAddr = site.unwrap_or_else(|| client_group(address));
-                // Count messages separately, so that a regular user's notes don't use their share.
-                Route::Client(self.hasher.hash_one((sender, is_message)))
-            }
-            Source::Mirror(batch, _) if batch.upstream.is_node() => Route::Node,
-            Source::Mirror(batch, _) => Route::Mirror {
-                upstream: batch.upstream.url_hash,
-                is_backfill: batch.upstream.is_backfilling(),
-            },
-        }
+    fn sender(&self, origin: &Origin) -> Option<u64> {
+        let Source::Client { conn, .. } = &origin.source else {
+            // An application that embeds the relay has no IP address, and publishes for many authors.
+            return (!origin.is_from_node()).then(|| self.hasher.hash_one(origin.id));
+        };
+        let address = conn.rate_limit_key();
+        let site = ipv6_site_prefix(address).filter(|_| !conn.client.is_hidden());
+        let sender: IpAddr = site.unwrap_or_else(|| client_group(address));
+        Some(self.hasher.hash_one(sender))
     }
 
     pub(super) fn settle(&self, payment: &Payment, due_bytes: u64) {
-        let Payment { write, account, paid_bytes } = payment;
+        let Payment { write, standing, paid_bytes } = payment;
         if due_bytes > *paid_bytes {
-            self.state.lock().budget.pay(write, *account, due_bytes - paid_bytes);
+            self.state.lock().budget.pay(write, *standing, due_bytes - paid_bytes);
         } else if due_bytes < *paid_bytes {
-            self.state.lock().budget.repay(write, *account, paid_bytes - due_bytes);
+            self.state.lock().budget.repay(write, paid_bytes - due_bytes);
         }
+    }
+
+    /// Whether the event is from or to a regular user.
+    pub(crate) fn is_known(&self, event: EventRef<'_>) -> bool {
+        self.state.lock().lookups.is_known(Party::of(event), self.established.through())
     }
 
     fn observe_size(&self, budget: &mut Budget) {
@@ -221,15 +205,10 @@ impl StoreBudget {
     }
 
     /// Runs `remove`, which evicts events of this size, and blocks until that is committed.
-    pub(crate) fn evict<T>(
-        &self,
-        bytes: u64,
-        watermark: Option<Timestamp>,
-        remove: impl FnOnce() -> T,
-    ) -> T {
+    pub(crate) fn evict<T>(&self, bytes: u64, remove: impl FnOnce() -> T) -> T {
         let _evicting = self.eviction.lock();
         let result = remove();
-        self.state.lock().budget.on_evicted(bytes, watermark);
+        self.state.lock().budget.on_evicted(bytes);
         result
     }
 
@@ -258,32 +237,20 @@ impl StoreBudget {
         self.observe_size(&mut state.budget);
         state.lookups.clear_cache();
         self.metrics.write_budget_bytes.set(state.budget.left() as f64);
-        state.is_save_due || state.unsaved_bytes >= state.budget.capacity() / SAVES_PER_QUOTA
+        state.is_save_due
+    }
+
+    /// Whether a crash would now give a flood back a noticeable part of the budget.
+    pub(super) fn must_save(&self) -> bool {
+        let state = self.state.lock();
+        state.unsaved_bytes >= state.budget.capacity() / SAVES_PER_CAPACITY
     }
 
     pub(super) fn to_saved(&self) -> SavedBudget {
         let mut state = self.state.lock();
         state.unsaved_bytes = 0;
         state.is_save_due = false;
-        SavedBudget { last_seq: self.store.last_seq().0, bucket: state.budget.clone() }
+        let committed = self.store.snapshot().and_then(|snapshot| snapshot.committed_seq());
+        SavedBudget { last_seq: committed.map_or(0, |seq| seq.0), bucket: state.budget.clone() }
     }
-}
-
-/// The size of the events that arrived after the budget was last saved, as after a crash.
-fn unaccounted_bytes(setup: &BudgetSetup<'_>, saved_through: Seq, admins: &[PubKey]) -> u64 {
-    let established = setup.established.through();
-    let now = clock::steady();
-    let mut bytes = 0;
-    let mut add = |_, event: EventRef<'_>| {
-        let is_history = established == Seq::ZERO && event.is_older(DAY_S, now);
-        if !is_history && !is_exempt(event, setup.policy, admins) {
-            bytes += event_bytes(event);
-        }
-        true
-    };
-    let after = saved_through.max(established);
-    if let Err(error) = setup.store.read_log(after, Seq(u64::MAX), RECOVERY_BUDGET, &mut add) {
-        tracing::error!(%error, "cannot read the newest events");
-    }
-    bytes
 }

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+use std::ops::Range;
 
 use rand::RngExt;
 use zeolite_testkit::{TestRng, for_seeds, for_seeds_including};
@@ -15,8 +16,7 @@ const USUAL_EVENTS: u64 = LIMIT_EVENTS / HISTORY_DAYS;
 const FLOOD_EVENTS: u64 = 3 * LIMIT_EVENTS;
 const REGULARS: u64 = 50;
 const FLOOD_ADDRESSES: u64 = 300;
-const MIRROR: Route = Route::Mirror { upstream: 1, is_backfill: false };
-const BACKFILL: Route = Route::Mirror { upstream: 1, is_backfill: true };
+const RETURNING_KEYS: Range<u64> = 2_000_000..2_000_600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Content {
@@ -29,9 +29,12 @@ enum Content {
     OneInbox,
     AllInboxes,
     Requests,
+    /// The same 600 keys, which become known after a day.
+    ReturningKeys,
 }
 use Content::*;
 
+const USUAL: [Content; 3] = [RegularsNotes, Messages, NewUsers];
 const FLOODS: [Content; 6] = [OneKey, OneRegular, FreshKeys, OneInbox, AllInboxes, Requests];
 
 /// How the events reach the relay.
@@ -42,10 +45,9 @@ enum Path {
     OneAddress,
     /// Each event has its own connection.
     Tor,
-    Mirror,
 }
 
-const PATHS: [Path; 4] = [Path::Addresses, Path::OneAddress, Path::Tor, Path::Mirror];
+const PATHS: [Path; 3] = [Path::Addresses, Path::OneAddress, Path::Tor];
 
 fn hash(value: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
@@ -55,6 +57,8 @@ struct Relay<'a> {
     budget: Budget,
     now: u64,
     path: Path,
+    usual_events: u64,
+    regulars: u64,
     rng: &'a mut TestRng,
     known: HashSet<u64>,
     /// Every event that was offered, and whether it was accepted.
@@ -69,7 +73,27 @@ impl<'a> Relay<'a> {
         budget.set_history(USUAL_EVENTS * EVENT_BYTES);
         budget.observe_size(LIMIT_EVENTS * EVENT_BYTES);
         let known = (0..REGULARS).flat_map(|user| [hash((user, false)), hash((user, true))]);
-        Self { budget, now, path, rng, known: known.collect(), log: Vec::new() }
+        Self {
+            budget,
+            now,
+            path,
+            usual_events: USUAL_EVENTS,
+            regulars: REGULARS,
+            rng,
+            known: known.collect(),
+            log: Vec::new(),
+        }
+    }
+
+    /// Like [`Self::new`], with a regular user for each event of a usual day.
+    fn large(path: Path, bytes_max: u64, rng: &'a mut TestRng) -> Self {
+        let usual_events = bytes_max / EVENT_BYTES / HISTORY_DAYS;
+        let mut relay = Self { usual_events, regulars: usual_events, ..Self::new(path, rng) };
+        relay.budget.set_limit(bytes_max);
+        relay.budget.set_history(usual_events * EVENT_BYTES);
+        let users = 0..usual_events;
+        relay.known.extend(users.flat_map(|user| [hash((user, false)), hash((user, true))]));
+        relay
     }
 
     fn skip(&mut self, seconds: u64) {
@@ -82,55 +106,53 @@ impl<'a> Relay<'a> {
     }
 
     fn write(&mut self, content: Content) -> Write {
-        let regular = self.rng.random_range(0..REGULARS);
+        let regular = self.rng.random_range(0..self.regulars);
         let party = match content {
             RegularsNotes | Messages | AllInboxes => regular,
             OneRegular | OneInbox => 0,
-            OneKey => REGULARS,
-            NewUsers => self.rng.random_range(1_000..1_100),
+            OneKey => self.regulars,
+            NewUsers => self.rng.random_range(100_000..100_000 + 2 * self.regulars),
             FreshKeys | Requests => self.rng.random(),
+            ReturningKeys => self.rng.random_range(RETURNING_KEYS),
         };
         let is_message = matches!(content, Messages | OneInbox | AllInboxes);
         let address = match content {
             RegularsNotes | NewUsers => party,
-            Messages => self.rng.random_range(0..4 * REGULARS),
+            Messages => self.rng.random_range(0..4 * self.regulars),
             _ => 1_000_000 + self.rng.random_range(0..FLOOD_ADDRESSES),
         };
-        let route = match self.path {
-            Path::Addresses => Route::Client(hash(("address", address, is_message))),
-            Path::OneAddress => Route::Client(hash(is_message)),
-            Path::Tor => Route::Client(self.rng.random()),
-            Path::Mirror => MIRROR,
+        let sender = match self.path {
+            Path::Addresses => hash(("address", address)),
+            Path::OneAddress => hash("proxy"),
+            Path::Tor => self.rng.random(),
         };
         Write {
             bytes: EVENT_BYTES,
-            route,
-            created_at: Timestamp(self.now),
+            sender: Some(sender),
             party: hash((party, is_message)),
             is_message,
-            is_late: false,
             is_request: content == Requests,
         }
     }
 
     fn offer(&mut self, content: Content, write: Write) -> bool {
         let is_known = || self.known.contains(&write.party);
-        let account = self.budget.decide(&write, &is_known);
-        match account {
-            Some(account) => self.budget.pay(&write, account, write.bytes),
+        let standing = self.budget.decide(&write, &is_known);
+        match standing {
+            Some(standing) => self.budget.pay(&write, standing, write.bytes),
             None => self.budget.reject(&write, &is_known),
         }
-        self.log.push((content, write, account.is_some()));
-        account.is_some()
+        self.log.push((content, write, standing.is_some()));
+        standing.is_some()
     }
 
     /// A day with the usual traffic, and with `extra` events spread over it.
     fn day(&mut self, extra: &[(Content, u64)]) {
         const STEPS: u64 = 96;
         let usual = [
-            (RegularsNotes, USUAL_EVENTS * 7 / 10),
-            (Messages, USUAL_EVENTS / 5),
-            (NewUsers, USUAL_EVENTS / 10),
+            (RegularsNotes, self.usual_events * 7 / 10),
+            (Messages, self.usual_events / 5),
+            (NewUsers, self.usual_events / 10),
         ];
         for step in 0..STEPS {
             self.skip(DAY_S / STEPS);
@@ -229,8 +251,7 @@ fn messages_get_through_a_flood_that_uses_up_one_address_after_another() {
         relay.budget.set_limit(8 * LIMIT_EVENTS * EVENT_BYTES);
         for address in 0..FLOOD_ADDRESSES {
             loop {
-                let write =
-                    Write { route: Route::Client(hash(address)), ..relay.write(AllInboxes) };
+                let write = Write { sender: Some(hash(address)), ..relay.write(AllInboxes) };
                 if !relay.offer(AllInboxes, write) {
                     break;
                 }
@@ -245,12 +266,55 @@ fn messages_get_through_a_flood_that_uses_up_one_address_after_another() {
 }
 
 #[test]
-fn regular_users_get_through_a_flood_that_shares_their_path() {
+fn usual_traffic_gets_through_during_and_after_floods_from_300_addresses() {
     for_seeds(1, |rng| {
-        for (flood, path) in [OneKey, FreshKeys, AllInboxes].into_iter().zip(&PATHS[1..]) {
-            let mut relay = Relay::new(*path, rng);
+        for (flood, bytes_max) in
+            [(ReturningKeys, 30_000_000), (AllInboxes, 30_000_000), (ReturningKeys, 100_000_000)]
+        {
+            let mut relay = Relay::large(Path::Addresses, bytes_max, rng);
+            for events in [bytes_max / EVENT_BYTES, 0, bytes_max / EVENT_BYTES] {
+                relay.day(&[(flood, events)]);
+                relay.known.extend(RETURNING_KEYS.map(|key| hash((key, false))));
+            }
+            for content in USUAL {
+                assert_at_least((flood, bytes_max, content), relay.accepted(&[content]), 0.99);
+            }
+            relay.skip(3_600);
+            relay.log.clear();
+            relay.day(&[]);
+            assert_at_least((flood, bytes_max, "afterwards"), relay.accepted(&USUAL), 1.0);
+        }
+    });
+}
+
+#[test]
+fn usual_traffic_gets_through_an_hour_after_300_addresses_have_taken_turns() {
+    for_seeds(1, |rng| {
+        for flood in [ReturningKeys, FreshKeys, AllInboxes] {
+            let mut relay = Relay::large(Path::Addresses, 30_000_000, rng);
+            relay.known.extend(RETURNING_KEYS.map(|key| hash((key, false))));
+            for address in 0..FLOOD_ADDRESSES {
+                // The daily quota allows each address a hundredth of the limit.
+                for _ in 0..300 {
+                    let write = Write { sender: Some(hash(address)), ..relay.write(flood) };
+                    relay.offer(flood, write);
+                }
+            }
+            relay.skip(3_600);
+            relay.log.clear();
+            relay.day(&[]);
+            assert_at_least((flood, "in turn"), relay.accepted(&USUAL), 1.0);
+        }
+    });
+}
+
+#[test]
+fn regular_users_get_through_a_flood_over_tor() {
+    for_seeds(1, |rng| {
+        for flood in [OneKey, FreshKeys, AllInboxes] {
+            let mut relay = Relay::new(Path::Tor, rng);
             relay.day(&[(flood, FLOOD_EVENTS)]);
-            assert_at_least(("same path", flood, path), relay.accepted(&[RegularsNotes]), 0.99);
+            assert_at_least(("Tor", flood), relay.accepted(&[RegularsNotes]), 0.99);
         }
     });
 }
@@ -288,169 +352,106 @@ fn twice_the_usual_traffic_is_accepted_by_any_path() {
 #[test]
 fn eightfold_growth_loses_little_and_names_a_limit_that_fits() {
     for_seeds(4, |rng| {
-        let all = [RegularsNotes, Messages, NewUsers];
         let growth = [(RegularsNotes, 49), (Messages, 14), (NewUsers, 7)]
             .map(|(content, tenths)| (content, USUAL_EVENTS * tenths / 10));
-        for path in [Path::Addresses, Path::Mirror] {
+        for path in [Path::Addresses, Path::Tor] {
             let mut relay = Relay::new(path, rng);
             let mut fitting = 0;
             for _ in 0..7 {
                 relay.day(&growth);
                 fitting = fitting.max(relay.budget.shortfall().map_or(0, |(_, bytes)| bytes));
             }
-            assert_at_least(("growth", path), relay.accepted(&all), 0.85);
+            assert_at_least(("growth", path), relay.accepted(&USUAL), 0.85);
 
             let mut relay = Relay::new(path, rng);
             relay.budget.set_limit(fitting);
             for _ in 0..7 {
                 relay.day(&growth);
             }
-            assert_at_least(("growth under the named limit", path), relay.accepted(&all), 1.0);
+            assert_at_least(("growth under the named limit", path), relay.accepted(&USUAL), 1.0);
         }
     });
-}
-
-#[test]
-fn catching_up_after_an_outage_is_not_rationed() {
-    for_seeds(1, |rng| {
-        for (days, is_running) in [(3, true), (50, true), (50, false), (200, false)] {
-            let mut relay = Relay::new(Path::Mirror, rng);
-            relay.day(&[]);
-            if is_running {
-                (0..days).for_each(|_| relay.skip(DAY_S));
-            } else {
-                relay.restart();
-                relay.skip(days * DAY_S);
-            }
-            for _ in 0..days * USUAL_EVENTS {
-                let write = Write { is_late: true, ..relay.write(NewUsers) };
-                assert!(relay.offer(NewUsers, write), "{days} days");
-            }
-        }
-    });
-}
-
-#[test]
-fn outage_lets_no_more_requests_in_than_the_bucket_holds() {
-    for_seeds(1, |rng| {
-        let mut relay = Relay::new(Path::Mirror, rng);
-        relay.skip(200 * DAY_S);
-        let mut accepted_bytes = 0;
-        for _ in 0..FLOOD_EVENTS {
-            let write = Write { is_late: true, ..relay.write(Requests) };
-            accepted_bytes += u64::from(relay.offer(Requests, write)) * write.bytes;
-        }
-        assert!(accepted_bytes <= relay.budget.capacity(), "{accepted_bytes}");
-    });
-}
-
-#[test]
-fn young_store_misses_no_more_in_a_day_than_it_holds() {
-    let mut budget = Budget::new(1_000_000, Timestamp(0));
-    budget.observe_size(10_000);
-    budget.set_history(24 * 10_000);
-    budget.advance(Timestamp(3 * DAY_S));
-    assert_eq!(budget.arrears, 30_000);
 }
 
 #[test]
 fn bystanders_are_not_charged_for_a_flood_from_300_addresses() {
     let mut recent = RecentBytes::default();
     for address in 0..FLOOD_ADDRESSES {
-        let write = Write { route: Route::Client(hash(address)), ..Write::default() };
-        recent.update(&write, |used| used + EVENT_BYTES);
+        recent.update([hash(address)], |used| used + EVENT_BYTES);
     }
     let charged = (1_000..11_000_u64).filter(|sender| recent.get(hash(sender)) > 0).count();
     assert!(charged <= 5, "{charged} of 10,000");
 }
 
 #[test]
-fn ordinary_days_build_up_no_arrears_for_a_backdated_flood() {
+fn other_nodes_are_never_rationed_and_leave_the_rationed_quarter_alone() {
     for_seeds(1, |rng| {
-        let mut relay = Relay::new(Path::Mirror, rng);
-        relay.budget.set_history(USUAL_EVENTS * EVENT_BYTES * 5 / 4);
-        for _ in 0..100 {
-            relay.day(&[]);
-        }
-        relay.log.clear();
+        let mut relay = Relay::large(Path::Addresses, 30_000_000, rng);
         for _ in 0..FLOOD_EVENTS {
-            let write = Write { is_late: true, ..relay.write(FreshKeys) };
-            relay.offer(FreshKeys, write);
+            let write = Write { sender: None, ..relay.write(RegularsNotes) };
+            assert!(relay.offer(RegularsNotes, write));
         }
-        assert_at_least("backdated", relay.history_left(100), 0.6);
-    });
-}
-
-/// The mirror is assumed to have forgotten every id, as it does with `--full`.
-#[test]
-fn flood_that_an_upstream_keeps_stays_out_for_15_weeks_and_in_a_backfill() {
-    for_seeds(1, |rng| {
-        for flood in [OneKey, FreshKeys, AllInboxes] {
-            let mut relay = Relay::new(Path::Mirror, rng);
-            relay.day(&[(flood, LIMIT_EVENTS)]);
-            let rejected =
-                relay.log.iter().filter(|(it, _, is_accepted)| *it == flood && !is_accepted);
-            let kept_out: Vec<_> = rejected.map(|(_, write, _)| *write).step_by(10).collect();
-            for week in 0..15 {
-                relay.skip(7 * DAY_S);
-                relay.restart();
-                let route = if week % 2 == 0 { MIRROR } else { BACKFILL };
-                for write in &kept_out {
-                    assert!(!relay.offer(flood, Write { route, is_late: true, ..*write }));
-                }
-                assert!(relay.budget.shortfall().is_none());
-            }
-            let regulars =
-                Write { created_at: kept_out[0].created_at, ..relay.write(RegularsNotes) };
-            assert!(relay.offer(RegularsNotes, regulars));
-            for _ in 0..LIMIT_EVENTS {
-                let write = Write { route: BACKFILL, ..relay.write(NewUsers) };
-                assert!(relay.offer(NewUsers, write));
-            }
-        }
+        assert_eq!(relay.budget.left(), relay.budget.rationed_bytes() / 4 * 4);
+        relay.log.clear();
+        relay.day(&[]);
+        assert_at_least("after an import elsewhere", relay.accepted(&USUAL), 1.0);
     });
 }
 
 #[test]
-fn other_nodes_are_never_rationed_but_use_up_the_budget_for_unknown_keys() {
-    for_seeds(1, |rng| {
-        let mut relay = Relay::new(Path::Addresses, rng);
-        for _ in 0..LIMIT_EVENTS {
-            let write = Write { route: Route::Node, ..relay.write(FreshKeys) };
-            assert!(relay.offer(FreshKeys, write));
+fn ordinary_day_of_one_user_fits_in_the_rationed_quarter_of_the_smallest_store() {
+    for (is_known, is_message) in [(true, false), (true, true), (false, false)] {
+        let mut budget = Budget::new(1 << 20, Timestamp(0));
+        spend(&mut budget, 1 << 20);
+        let write = Write { bytes: 330, sender: Some(1), party: 2, is_message, is_request: false };
+        for nth in 0..30 {
+            let standing = budget.decide(&write, &|| is_known);
+            budget.pay(&write, standing.unwrap_or_else(|| panic!("event {nth}")), write.bytes);
         }
-        let [fresh, regulars] = [FreshKeys, RegularsNotes].map(|content| relay.write(content));
-        assert!(!relay.offer(FreshKeys, fresh));
-        assert!(relay.offer(RegularsNotes, regulars));
-    });
+    }
+}
+
+#[test]
+fn raising_the_limit_ends_the_rationing() {
+    let mut budget = Budget::new(1_000_000, Timestamp(0));
+    let write = Write { sender: Some(1), ..Write::default() };
+    budget.pay(&write, Standing::Regular, 1_000_000);
+    assert!(budget.left() < 4);
+    budget.set_limit(2_000_000);
+    assert!(!budget.is_low(100_000) && budget.is_low(200_000));
+}
+
+/// Takes bytes from the first three quarters, as another node's events do.
+fn spend(budget: &mut Budget, bytes: u64) {
+    budget.pay(&Write { is_request: true, ..Write::default() }, Standing::Unknown, bytes);
 }
 
 #[test]
 fn deleting_events_refunds_the_budget_but_eviction_does_not() {
-    let mut budget = Budget::new(8_000, Timestamp(0));
+    let mut budget = Budget::new(8_192, Timestamp(0));
     budget.observe_size(10_000);
-    budget.spend(2_000);
-    budget.on_evicted(2_000, None);
+    spend(&mut budget, 2_000);
+    budget.on_evicted(2_000);
     budget.observe_size(8_000);
-    assert_eq!(budget.left(), 1_000);
+    assert_eq!(budget.left(), 1_072);
     budget.observe_size(5_500);
-    assert_eq!((budget.left(), budget.arrears), (3_000, 500));
+    assert_eq!(budget.left(), 3_072);
 }
 
 #[test]
 fn eviction_between_the_last_save_and_a_kill_earns_no_refund() {
-    let mut saved = Budget::new(8_000, Timestamp(0));
+    let mut saved = Budget::new(8_192, Timestamp(0));
     saved.observe_size(10_000);
-    saved.spend(2_000);
-    saved.set_limit(8_000);
-    saved.observe_size(8_000);
-    assert_eq!(saved.left(), 1_000);
+    spend(&mut saved, 2_000);
+    saved.set_limit(8_192);
+    saved.observe_size(8_192);
+    assert_eq!(saved.left(), 1_072);
 }
 
 #[test]
 fn refill_in_one_second_steps_loses_nothing_to_rounding() {
     let mut budget = Budget::new(365_000, Timestamp(0));
-    budget.spend(10_000);
+    spend(&mut budget, 10_000);
     for second in 1..=DAY_S {
         budget.advance(Timestamp(second));
     }
