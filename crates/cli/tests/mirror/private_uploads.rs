@@ -289,8 +289,8 @@ fn upload_with_the_switch_fails_while_the_replica_lacks_protected_events() {
     store.collect(&format!("--from {} --trust", source.url));
     let upload = format!("--from {} --dir up", replica.url);
     assert!(finding(&store.collect(&upload), "protected_there").is_some());
-    for _ in 0..2 {
-        store.fail(&format!("{upload} --private"), "protected_there");
+    for mode in ["auto", "auto", "req", "req"] {
+        store.fail(&format!("{upload} --private --mode {mode}"), "protected_there");
     }
     let between = |flags| crate::support::mirror_between(&source.url, &replica.url, flags).code;
     assert_eq!([between("--once"), between("--once --private")], [0, 1]);

@@ -226,6 +226,11 @@ impl CatchUp {
         ctx.transfers.begin_catch_up();
         if self.trigger != Trigger::FilterChange {
             ctx.evidence.begin_catch_up();
+            // Protected events fail an upload with `private`, so notice when the replica gets them.
+            let has_protected = ctx.evidence.count(Cause::ProtectedThere) > 0;
+            if has_protected && self.settings.sends_private() && ctx.transfers.has_store {
+                ctx.retry(Mark::Refused);
+            }
         }
         self.planned_limits = ctx.peer.known().lists();
         let mut windows = self.windows(&[Role::Main]);
