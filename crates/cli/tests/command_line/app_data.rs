@@ -120,7 +120,9 @@ fn unauthenticated_app_data_is_rejected_only_where_it_is_private() {
         let is_private_app_data = event["kind"] == 30_078;
         assert_eq!(accepted, !is_private_app_data, "{reason}");
         assert_eq!(reason.starts_with("auth-required:"), is_private_app_data, "{reason}");
-        client_as(&relay, 0).publish(&event);
+        if !accepted {
+            client_as(&relay, 0).publish(&event);
+        }
     }
 }
 
