@@ -3,6 +3,8 @@
 
 use std::fmt::Display;
 use std::io::{self, ErrorKind, Write};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -20,20 +22,53 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(2);
 
 const PROGRESS_TICK: Duration = Duration::from_millis(200);
 
+/// How many lines [`without_blocking`] keeps for a reader: about an hour of progress reports.
+const QUEUED_LINES_MAX: usize = 4096;
+
 pub(crate) fn print(text: impl Display) -> anyhow::Result<()> {
     print_verbatim(&escape_controls(&text.to_string()))
 }
 
 /// Prints without escaping. For trusted text, such as TOML, where escaping could change a value.
 pub(crate) fn print_verbatim(text: &str) -> anyhow::Result<()> {
-    let mut out = io::stdout().lock();
-    ignore_broken_pipe(writeln!(out, "{text}").and_then(|()| out.flush()))?;
+    let text = text.to_owned();
+    ignore_broken_pipe(write_or_queue(move || {
+        let mut out = io::stdout().lock();
+        writeln!(out, "{text}").and_then(|()| out.flush())
+    }))?;
     Ok(())
+}
+
+type Output = Box<dyn FnOnce() -> io::Result<()> + Send>;
+
+/// The queue of [`without_blocking`], while it runs.
+fn output_queue() -> MutexGuard<'static, Option<SyncSender<Output>>> {
+    static QUEUE: Mutex<Option<SyncSender<Output>>> = Mutex::new(None);
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn write_or_queue(write: impl FnOnce() -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    let Some(queue) = output_queue().clone() else { return write() };
+    let _dropped_if_full = queue.try_send(Box::new(write));
+    Ok(())
+}
+
+/// Runs `work` while a thread does its printing, so that a reader that has stopped reading cannot
+/// block it. Returns once everything is printed.
+pub(crate) fn without_blocking<T>(work: impl FnOnce() -> T) -> T {
+    let (queue, lines) = sync_channel::<Output>(QUEUED_LINES_MAX);
+    let printer = thread::spawn(move || lines.into_iter().for_each(|write| _ = write()));
+    *output_queue() = Some(queue);
+    let result = work();
+    *output_queue() = None;
+    let _cannot_panic = printer.join();
+    result
 }
 
 /// Prints to stderr, with secret keys redacted. Ignores write errors.
 pub(crate) fn say(text: impl Display) {
-    let _ = writeln!(io::stderr(), "{}", escape_controls(&hide_secrets(&text.to_string())));
+    let text = escape_controls(&hide_secrets(&text.to_string())).into_owned();
+    let _ = write_or_queue(move || writeln!(io::stderr(), "{text}"));
 }
 
 /// Like [`say`], but adds a priority prefix when writing to the systemd journal.

@@ -1,5 +1,8 @@
 //! `zeolite-mirror --db` and `zeolite-relay mirror` on the store of a running relay.
 
+use std::io::Write;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,12 +22,12 @@ use crate::tcp_server::{TcpServer, forward};
 /// the relay cannot resolve their relative paths.
 pub(crate) struct Site {
     relay: Option<RelayProcess>,
-    dir: TestDir,
+    pub(crate) dir: TestDir,
     pub(crate) caller: TestDir,
 }
 
 impl Site {
-    fn stopped(config: &str) -> Self {
+    pub(crate) fn stopped(config: &str) -> Self {
         let dir = TestDir::new(env!("CARGO_BIN_EXE_zeolite-relay"));
         let caller = TestDir::new(env!("CARGO_BIN_EXE_zeolite-mirror"));
         let site = Self { relay: None, dir, caller };
@@ -38,15 +41,15 @@ impl Site {
         site
     }
 
-    fn configure(&self, config: &str) {
+    pub(crate) fn configure(&self, config: &str) {
         self.dir.write("relay.toml", format!("db = {:?}\n{config}", self.dir.path("db")));
     }
 
-    fn start(&mut self) {
+    pub(crate) fn start(&mut self) {
         self.relay = Some(self.dir.serve("db --config relay.toml"));
     }
 
-    fn stop(&mut self, signal: &str) {
+    pub(crate) fn stop(&mut self, signal: &str) {
         let mut relay = self.relay.take().expect("it runs");
         relay.signal(signal);
         relay.wait();
@@ -57,7 +60,7 @@ impl Site {
     }
 
     #[track_caller]
-    fn control(&self, line: &str) -> CommandOutput {
+    pub(crate) fn control(&self, line: &str) -> CommandOutput {
         self.dir.ok(&format!("--config relay.toml {line}"))
     }
 
@@ -105,7 +108,7 @@ impl Site {
         eventually(state, || self.jobs().iter().any(|job| job.contains(state)));
     }
 
-    fn ids(&self) -> Ids {
+    pub(crate) fn ids(&self) -> Ids {
         ids_of(&self.control("export").json_lines())
     }
 }
@@ -362,6 +365,54 @@ fn relay_starts_during_a_sync_and_finishes_it() {
     is_open.store(true, Ordering::Relaxed);
     let (code, summary) = site.finish(command);
     assert_eq!(json!([code, summary["stored"], summary["rules"]]), json!([0, 5, "relay"]));
+}
+
+/// Starts the site's relay without waiting for it. Its log goes to the file `log`.
+fn begin_start(site: &Site) -> Background {
+    let mut command = site.dir.command("serve --config relay.toml --listen 127.0.0.1:0");
+    let log = std::fs::File::create(site.dir.path("log")).expect("a file");
+    Background(Some(command.stderr(log).spawn().expect("it runs")))
+}
+
+fn await_log(site: &Site, text: &str) {
+    let log = || std::fs::read_to_string(site.dir.path("log")).expect("our file");
+    eventually(text, || log().contains(text));
+}
+
+#[test]
+fn relay_starts_although_nobody_reads_the_output_of_a_mirror() {
+    let upstream = upstream_with(&notes(1, BASE, 5));
+    for flags in ["--json", "--verbose"] {
+        let (_unread, mut full) = UnixStream::pair().expect("a pair");
+        full.set_nonblocking(true).expect("a socket");
+        while full.write(b"x").is_ok() {}
+        full.set_nonblocking(false).expect("a socket");
+        let output = || OwnedFd::from(full.try_clone().expect("a descriptor"));
+        let site = Site::stopped("");
+        let mut command = site.command(&upstream.url, flags);
+        let _mirror =
+            Background(Some(command.stdout(output()).stderr(output()).spawn().expect("it runs")));
+        eventually("the mirror has stored the events", || {
+            site.dir.run("export --db db").stdout.lines().count() == 5
+        });
+        let _relay = begin_start(&site);
+        await_log(&site, "listening on");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn starting_relay_names_a_suspended_mirror() {
+    let upstream = upstream_with(&notes(1, BASE, 5));
+    let (gate, _stays_closed) = gate(&upstream);
+    let site = Site::stopped("");
+    let command = site.spawn(&gate.url(), "--once --timeout 600");
+    eventually("the mirror has the store open", || !gate.log().is_empty());
+    command.signal("STOP");
+    let _relay = begin_start(&site);
+    await_log(&site, &format!("kill -CONT {}", command.0.as_ref().expect("it runs").id()));
+    command.signal("CONT");
+    await_log(&site, "listening on");
 }
 
 #[test]
