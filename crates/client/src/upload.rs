@@ -373,7 +373,8 @@ impl Upload {
         self.throttle.time_for(self.pending_ids.len()).filter(|_| !self.pending_ids.is_empty())
     }
 
-    pub(crate) fn has_given_up(&self) -> bool {
+    /// Whether the relay has proved to accept no events, so that all fail until [`Self::renew`].
+    pub fn has_given_up(&self) -> bool {
         self.abort_outcome.is_some()
     }
 

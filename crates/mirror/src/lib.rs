@@ -44,15 +44,15 @@ pub use collector::PUBLIC_IDS_FILE;
 pub use limits::Limits;
 pub use machine::Horizon;
 pub use machine::{
-    Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Fact, Finding, Input,
-    Machine, PersonReport, PersonState, Phase, Progress, QueryPurpose, RecentIds, ReconcileError,
-    ReconcileStep, Record, RestoreReport, SetStep, Side, Summary, UpstreamReport, UpstreamState,
-    Verdict,
+    Cause, Collection, ComparisonId, Counts, Differences, Effect, End, Fact, Finding, Flow, Input,
+    Machine, PersonReport, PersonState, Phase, Position, Progress, QueryPurpose, RecentIds,
+    ReconcileError, ReconcileStep, Record, RestoreReport, SetStep, Side, Summary, UpstreamReport,
+    UpstreamState, Verdict,
 };
 pub use mirror::Mirror;
 pub use net::{
-    HostShare, LocalSet, LocalStore, LoginSigner, Pool, Records, RecordsCopy, Target, stored_set,
-    visible_set,
+    HostShare, LocalSet, LocalStore, LogBatch, LoginSigner, Pool, Records, RecordsCopy, Target,
+    stored_set, visible_set,
 };
 pub use settings::{AuthAt, Budget, Direction, Inboxes, Mode, RestoreAnyway, Settings};
 pub use zeolite_client::{

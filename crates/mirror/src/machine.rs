@@ -52,6 +52,7 @@ pub(crate) use interface::{QUERY_BYTES_MAX, QueryResult};
 pub(crate) use peer::claims::Claims;
 pub(crate) use plan::filter_people::short_hash;
 pub use plan::horizon::Horizon;
+pub(crate) use plan::removals::address_tag_value;
 pub(crate) use plan::scope::Selection;
 pub(crate) use plan::span::Span;
 pub(crate) use private_events::may_authenticate;
@@ -62,10 +63,13 @@ pub use results::collection::{
 };
 pub use results::progress::{Counts, End, Finding, Phase, Progress, Summary};
 pub use results::verdict::{Fact, Verdict};
+pub use sync_state::position::{Flow, Position};
 pub use sync_state::record::Record;
 pub(crate) use transfers::restore_delivery::{Delivery, SharedDelivery};
 
 use catch_up::{CatchUp, Context};
+use driver::live_downloads::LiveDownloads;
+use driver::live_uploads::LiveUploads;
 use driver::schedule::Schedule;
 use driver::state_tracker::StateTracker;
 use into_relay::DestinationRelay;
@@ -75,7 +79,7 @@ use plan::scope::Scope;
 use plan::strategy::Strategy;
 pub(crate) use plan::strategy::{KeyUse, SyncSubject};
 use private_events::{HeldKinds, settings_for};
-use results::evidence::Evidence;
+use results::evidence::{Evidence, Observation};
 use sync_state::coverage::Coverage;
 use transfers::Transfers;
 
@@ -106,6 +110,10 @@ pub struct Machine {
     state_tracker: StateTracker,
     evidence: Evidence,
     schedule: Schedule,
+    live_uploads: LiveUploads,
+    live_downloads: LiveDownloads,
+    /// The first sign that a `live_only` mirror has missed events for good.
+    live_loss: Option<Observation>,
     progress: Progress,
     last_comparison: ComparisonId,
     connection: ConnectionState,
@@ -134,7 +142,8 @@ impl Machine {
         let strategy = Strategy::of_mirror(&settings);
         let mut peer = Peer::new(&settings, scope.clone(), jitter(seed));
         peer.set_strategy(&strategy);
-        peer.removal_filters = RemovalScope::live_filters(&settings, Direction::Down);
+        peer.removal_filters =
+            RemovalScope::live_filters(RemovalScope::all(&settings), Direction::Down);
         if settings.dir.is_down() && !settings.is_one_shot() {
             peer.subscribe_live();
         }
@@ -147,6 +156,9 @@ impl Machine {
             state_tracker: StateTracker::default(),
             evidence: Evidence::default(),
             schedule: Schedule::new(Duration::from_secs(settings.audit_s)),
+            live_uploads: LiveUploads::default(),
+            live_downloads: LiveDownloads::default(),
+            live_loss: None,
             progress: Progress::default(),
             last_comparison: ComparisonId(0),
             connection: ConnectionState::Down,
@@ -200,9 +212,10 @@ impl Machine {
         RemovalScope::all(settings).iter().any(|scope| scope.direction.is_up())
     }
 
-    /// Whether to read new local events. With `live_only`, a full upload queue would lose them.
-    pub(crate) fn wants_local_events(&self) -> bool {
-        !self.settings.live_only || self.peer.upload.has_room(1)
+    /// Whether to read new local events. With `live_only`, they wait in the log while a queue is full.
+    pub fn wants_local_events(&self) -> bool {
+        let has_room = self.live_uploads.has_room() && self.catch_up.removals.has_room();
+        !self.settings.live_only || (has_room && self.peer.upload.has_room(1))
     }
 
     /// When to pass [`Input::DeadlineReached`] if no other input arrives first, on the same clock as `now`.

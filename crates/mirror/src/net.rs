@@ -2,6 +2,7 @@
 
 mod anonymous_access;
 mod copy_counter;
+mod live_positions;
 mod pool;
 mod public_private_split;
 mod records;
@@ -12,7 +13,7 @@ mod worker;
 pub use pool::{HostShare, Pool};
 pub use records::{Records, RecordsCopy};
 pub(crate) use store::READ_SLICE;
-pub use store::{LocalSet, LocalStore, stored_set, visible_set};
+pub use store::{LocalSet, LocalStore, LogBatch, stored_set, visible_set};
 pub use worker::{LoginSigner, Target};
 
 pub(crate) use copy_counter::CopyCounter;

@@ -31,6 +31,10 @@ pub mod data_dir {
     };
 }
 
+pub mod forwarding {
+    pub use crate::data_dir::forwarding::{OtherTables, forget, resume};
+}
+
 pub mod identity {
     pub use crate::system::identity::{act_as_owner, as_owner, as_root, at_named_path, open_named};
 }

@@ -31,6 +31,7 @@ pub(crate) mod backup_status;
 mod copy;
 pub(crate) mod crash_marker;
 mod entries;
+pub(crate) mod forwarding;
 pub(crate) mod invitations;
 pub(crate) mod line_log;
 pub(crate) mod non_member_file;
@@ -86,6 +87,7 @@ pub fn open(dir: &Path, options: Options) -> anyhow::Result<(Store, Admitter, Co
     let former_kinds = zeolite_store::private_kinds_of(dir).ok().flatten();
     let opened = zeolite_store::open(dir, options).map_err(advise)?;
     restore::origin::branch_off_if_backup(&opened.0);
+    forwarding::pause(&opened.0);
     if let Some(kinds) = former_kinds {
         access::remember_former_kinds(&opened.0, &kinds)?;
     }

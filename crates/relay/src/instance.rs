@@ -13,6 +13,7 @@ use crate::admin::{Announcer, Enforcer};
 use crate::cluster::{Identity, Node};
 use crate::config::Config;
 use crate::data_dir::access::app_data::{kept_app_data_warning, with_kept_app_data};
+use crate::data_dir::forwarding::{self, OtherTables};
 use crate::data_dir::relay_key::RelayKey;
 use crate::data_dir::{access, advise};
 use crate::http::accept::{Tls, accept, listen};
@@ -95,6 +96,7 @@ impl Relay {
             Ok((http, listener)) => {
                 // Do this last, so that a failed start leaves the saved restrictions unchanged.
                 save_and_report_access(&core);
+                forwarding::resume(core.store(), &core.config().mirror, OtherTables::Drop);
                 Ok(Self { http, listener: Some(listener), accepting: None, core })
             }
             Err(error) => {

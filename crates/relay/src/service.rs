@@ -45,6 +45,7 @@ use self::start_lock::StartLock;
 use self::temporary::{Lifetime, Temporary};
 use crate::config::{Config, Resolved};
 use crate::data_dir::crash_marker::CrashMarker;
+use crate::data_dir::forwarding;
 use crate::data_dir::{access, store_options, with_kept_app_data};
 use crate::http::accept::{Tls, listen};
 use crate::http::metrics_port::MetricsPort;
@@ -323,7 +324,9 @@ impl<'a> Service<'a> {
                     ControlSocket::Relay.remove(&self.setup.config().db);
                     self.mirrors.stop();
                     drop((self.listener, self.metrics_port));
+                    let store = relay.core.store().clone();
                     self.relay = None;
+                    forwarding::pause(&store);
                     tracing::info!("stopped");
                     return Ok(());
                 }

@@ -60,6 +60,7 @@ pub(crate) fn run(args: &RestoreArgs, config: &Config) -> anyhow::Result<Exit> {
         terminal::say(format_args!("This was a dry run, so {db} has not changed."));
     } else {
         let obsolete = [&FilesCopy::entries_of_store()[..], &[LABEL_FILE]].concat();
+        zeolite_relay::cli::forwarding::forget(&config.db);
         in_place::commit(swap, "restore", &obsolete, config)?;
         terminal::say(format_args!("Restored {from} into {db}."));
     }

@@ -7,6 +7,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use zeolite_mirror::{Progress, Settings, Target};
 use zeolite_relay::cli::data_dir::{check_served_rules, has_read_restrictions, is_for_members};
+use zeolite_relay::cli::forwarding::{self, OtherTables};
 use zeolite_relay::cli::service::{JobRequest, StoreLoan, UploadView};
 use zeolite_relay::config::Config;
 use zeolite_relay::mirrors::{MirrorStatus, MirroredStore, size_limit_warnings};
@@ -90,6 +91,7 @@ impl RunContext<'_> {
             warn_of_uploads(&private, &mirrors);
         }
         let earlier_warnings = size_limit_warnings(&core);
+        forwarding::resume(core.store(), &mirrors, OtherTables::Keep);
         let stop = self.stop.child_token();
         if loan.is_some() {
             let (db, stop) = (config.db.clone(), stop.clone());

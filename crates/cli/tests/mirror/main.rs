@@ -19,6 +19,7 @@ mod event_size_limit;
 mod fake_relay;
 mod fake_relay_auth;
 mod findings;
+mod forwarding;
 mod hostile;
 mod http_errors;
 mod interop;

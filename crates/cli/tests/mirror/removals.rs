@@ -3,8 +3,10 @@
 use serde_json::{Value, json};
 use zeolite_testkit::{Factory, RelayProcess, WsClient, eventually, id_of, ids_of, now};
 
-use crate::collector::upstream::Upstream;
-use crate::support::{BASE, Ids, Mirror, Relay, ids_at, mirror_between, publish};
+use crate::collector::harness::Collector;
+use crate::collector::people::{ALICE, People};
+use crate::collector::upstream::{Fault, Upstream};
+use crate::support::{BASE, Ids, Mirror, Relay, finding, ids_at, mirror_between, publish};
 
 const TEA: &str = r##"{"kinds":[1,5,30023],"#t":["tea"]}"##;
 
@@ -18,10 +20,13 @@ struct Story {
 
 impl Story {
     fn new(requested_at: u64) -> Self {
-        let mut factory = Factory::new(3);
+        Self::with_tags(requested_at, 3, &json!([["t", "tea"], ["d", "green"]]))
+    }
+
+    fn with_tags(requested_at: u64, seed: u64, tags: &Value) -> Self {
+        let mut factory = Factory::new(seed);
         let mut event =
             |author, kind, at, tags| factory.draft(author).kind(kind).at(at).tags(tags).build();
-        let tags = json!([["t", "tea"], ["d", "green"]]);
         let events = [(0, 1), (1, 1), (2, 30_023), (3, 1)]
             .map(|(author, kind)| event(author, kind, BASE, tags.clone()));
         let address = format!("30023:{}:green", events[2]["pubkey"].as_str().expect("a key"));
@@ -142,6 +147,119 @@ fn live_requests_are_forwarded_in_both_directions() {
         publish(&relays[source].url, &story.all_requests());
         eventually("the requests take effect", || copy() == story.final_copy());
     }
+}
+
+/// A [`Story`] whose events are replies to Alice, and the flags that collect them from `relay`.
+fn story_of_replies(requested_at: u64, relay: &Upstream) -> (Story, String) {
+    let mut people = People::new();
+    relay.add_events([&people.relay_list(ALICE, &[relay])]);
+    let tags = json!([["p", people.key(ALICE)], ["d", "green"]]);
+    (Story::with_tags(requested_at, 4, &tags), people.alice_flags(&relay.url))
+}
+
+#[test]
+fn collector_applies_the_requests_for_replies_and_stores_no_others() {
+    let starts = [Upstream::start, Upstream::without_negentropy];
+    for (start, requested_at, more) in
+        [(0, now(), ""), (0, BASE + 1, "--full"), (1, BASE + 1, "--filter {\"kinds\":[1,30023]}")]
+    {
+        let (relay, collector) = (starts[start](), Collector::new());
+        let (story, flags) = story_of_replies(requested_at, &relay);
+        let list = relay.ids();
+        relay.add_events(&story.events);
+        collector.collect(&format!("{flags} {more}"));
+        assert!(collector.ids().is_superset(&ids_of(&story.events)));
+        relay.add_events(&story.all_requests());
+        let summary = collector.collect(&format!("{flags} {more}"));
+        assert_eq!(&collector.ids() - &list, story.final_copy(), "{more}: {summary}");
+    }
+}
+
+#[test]
+fn personal_relay_applies_the_requests_for_replies_as_they_arrive() {
+    let upstream = Upstream::start();
+    let (story, _) = story_of_replies(now(), &upstream);
+    let (list, alice) = (upstream.ids(), People::new().key(ALICE));
+    upstream.add_events(&story.events);
+    let relay = Relay::start(&format!(
+        "[policy]\nauthors_only = true\nauthors = ['{alice}']\n[[mirror]]\nurl = '{}'\n\
+         people = ['{alice}']\nallow_private = true\nall_authors = true",
+        upstream.url
+    ));
+    eventually("the replies are there", || ids_at(&relay.url).is_superset(&ids_of(&story.events)));
+    upstream.add_events(&story.all_requests());
+    eventually("the requests take effect", || &ids_at(&relay.url) - &list == story.final_copy());
+}
+
+#[test]
+fn long_or_rejected_event_address_does_not_stop_the_search_for_other_requests() {
+    for fault in [Fault::RejectsLongValues, Fault::RejectsAddresses] {
+        let (story, relay, mirror) =
+            (Story::new(BASE + 1), Upstream::with(fault, ""), Mirror::new());
+        let (mut factory, name) = (Factory::new(4), "d".repeat(200));
+        let article =
+            factory.draft(0).kind(30_023).at(BASE).tag(&["t", "tea"]).tag(&["d", &name]).build();
+        let address = format!("30023:{}:{name}", factory.pubkey(0));
+        let deletion = factory.draft(0).kind(5).at(BASE + 1).tag(&["a", &address]).build();
+        relay.add_events(story.events.iter().chain([&article]));
+        mirror.ok(&relay.url, &format!("--once --filter {TEA}"));
+        relay.add_events(story.all_requests().iter().chain([&deletion]));
+        let summary = mirror.ok(&relay.url, &format!("--once --filter {TEA}"));
+        let is_rejected = fault == Fault::RejectsAddresses;
+        let kept =
+            story.events.iter().chain([&article]).map(|it| mirror.ids().contains(&id_of(it)));
+        assert_eq!(Vec::from_iter(kept), [true, false, is_rejected, false, false], "{summary}");
+        assert_eq!(finding(&summary, "no_deletions").is_some(), is_rejected, "{summary}");
+    }
+}
+
+#[test]
+fn backdated_requests_take_effect_without_nip_77() {
+    let authors = Vec::from_iter((0..6).map(|author| Factory::new(3).pubkey(author)));
+    for filter in [json!({}), json!({"kinds": [1, 5, 62, 30_023]}), json!({"authors": authors})] {
+        let (story, relay, mirror) =
+            (Story::new(BASE + 1), Upstream::without_negentropy(), Mirror::new());
+        let mut factory = Factory::new(3);
+        let newer = Vec::from_iter((1..60).map(|day| factory.note(0, BASE + day * 86_400, "")));
+        relay.add_events(story.events.iter().chain(&newer));
+        mirror.ok(&relay.url, &format!("--once --filter {filter}"));
+        relay.add_events(&story.requests);
+        mirror.ok(&relay.url, &format!("--once --filter {filter}"));
+        assert_eq!(&mirror.ids() - &ids_of(&newer), story.final_copy(), "{filter}");
+    }
+}
+
+#[test]
+fn private_upload_forwards_the_requests_for_its_private_events_once_and_no_others() {
+    let mut factory = Factory::new(3);
+    let recipient = factory.pubkey(2);
+    let mut event =
+        |author, kind, tags| factory.draft(author).kind(kind).at(BASE).tags(tags).build();
+    let events = [(0, 4), (1, 1059), (3, 4), (4, 4)]
+        .map(|(author, kind)| event(author, kind, json!([["p", recipient]])));
+    let requests = [
+        event(0, 5, json!([["e", events[0]["id"]]])),
+        event(2, 5, json!([["e", events[1]["id"]], ["k", "1059"]])),
+        event(3, 62, json!([["relay", "ALL_RELAYS"]])),
+    ];
+    let others = [
+        event(5, 5, json!([["e", "ab".repeat(32)], ["k", "4"]])),
+        event(4, 5, json!([["e", "cd".repeat(32)], ["k", "1"]])),
+    ];
+    let (relay, mirror) = (Mirror::new(), Mirror::new());
+    let line = "serve --db db --listen 127.0.0.1:0";
+    let process =
+        RelayProcess::start(&mut relay.0.command_of(env!("CARGO_BIN_EXE_zeolite-relay"), line));
+    let filter = json!({"kinds": [4, 5, 1059], "#p": [recipient]});
+    let flags = format!("--once --dir up --private --filter {filter}");
+    for new in [&events[..], &[&requests[..], &others].concat()] {
+        mirror.0.write_lines("new.jsonl", new);
+        mirror.relay("import new.jsonl --db db");
+        mirror.ok(&process.url, &flags);
+    }
+    assert_eq!(relay.ids(), ids_of(requests.iter().chain([&events[3]])));
+    let repeat = mirror.ok(&process.url, &flags);
+    assert!(repeat["sent"].as_u64() <= Some(1), "only the hidden message is tried again: {repeat}");
 }
 
 #[test]

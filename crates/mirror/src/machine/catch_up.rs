@@ -36,7 +36,6 @@ use self::uploading::Uploading;
 use super::interface::{ComparisonId, StepResult};
 use super::peer::{DownloadEvent, PeerEvent};
 use super::plan::horizon::Cutoffs;
-use super::plan::removals::RemovalScope;
 use super::plan::scope::Scope;
 use super::plan::strategy::{CheckEffort, Strategy, SyncSubject};
 use super::plan::window::{Chunk, ChunkKey, Role, Window};
@@ -119,7 +118,7 @@ impl CatchUp {
             scope: if downloads_deletions { scope } else { scope.main_only() },
             jitter,
             stage: Stage::Idle,
-            removals: Removals::new(RemovalScope::all(settings)),
+            removals: Removals::new(settings),
             trigger: Trigger::Initial,
             planned_limits: ListLimits::default(),
             no_negentropy: None,
@@ -149,7 +148,6 @@ impl CatchUp {
         self.completed.retain(|key| keys.contains(key));
         self.completed_paged.retain(|window| keys.contains(&window.chunk.key));
         self.scope = scope;
-        self.removals = Removals::default();
     }
 
     /// Whether the last catch-up succeeded. An unfinished [`Trigger::FilterChange`] does not reset this.

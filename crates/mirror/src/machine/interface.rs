@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use zeolite_client::{Incoming, RelayLimits};
-use zeolite_proto::{Event, EventId, Filter, FromRelay, Outcome, Timestamp};
+use zeolite_proto::{Event, EventId, Filter, FromRelay, Outcome, Seq, Timestamp};
 use zeolite_reconcile::{Edge, Initiator, Set};
 
 use super::limits::LISTED_IDS_MAX;
@@ -57,6 +57,8 @@ pub enum Input {
     LocalMatches { id: ComparisonId, result: QueryResult },
     /// A new local event. See [`Effect::FollowLocal`].
     LocalLive(Event),
+    /// All new local events up to this position in the store's log have been passed.
+    LogRead(Seq),
     /// The response to [`Effect::SignLogin`]: the event's id, and the event as JSON.
     LoginSigned { id: EventId, event: String },
     /// The local side is temporarily unavailable. Its pending requests will get no response.

@@ -98,7 +98,8 @@ pub(super) struct DestinationRelay {
 impl DestinationRelay {
     pub(super) fn new(settings: &Settings, scope: &Scope, jitter: f64) -> Self {
         let mut peer = Peer::new(settings, scope.main_only(), jitter);
-        peer.removal_filters = RemovalScope::live_filters(settings, Direction::Up);
+        peer.removal_filters =
+            RemovalScope::live_filters(RemovalScope::all(settings), Direction::Up);
         peer.set_strategy(&Strategy::of_mirror(settings));
         Self {
             peer,
@@ -231,7 +232,14 @@ impl DestinationRelay {
         loop {
             self.check_set();
             if let Some((id, query)) = self.query.take_if(|_| self.peer.paging.is_idle()) {
-                let result = query.finish();
+                let result = match query.finish() {
+                    (events, Some(error)) if events.is_empty() => Err(error),
+                    (events, error) => {
+                        let refused = error.map(|it| Observation::DeletionsRefused(it.into_text()));
+                        self.events.extend(refused.map(DestinationEvent::Observed));
+                        Ok(events)
+                    }
+                };
                 self.events.push_back(DestinationEvent::Input(Input::LocalMatches { id, result }));
             }
             self.compare_lists();

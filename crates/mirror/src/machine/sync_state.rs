@@ -5,6 +5,7 @@ mod base64_text;
 pub(super) mod coverage;
 pub(super) mod digest;
 pub(super) mod floods;
+pub(super) mod position;
 mod read_times;
 pub(super) mod record;
 pub(super) mod rejections;

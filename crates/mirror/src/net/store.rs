@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc::error::SendError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use zeolite_client::RelayAddress;
-use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, Timestamp, Viewer};
+use zeolite_proto::{Event, EventId, Filter, Kind, Outcome, Seq, Timestamp, Viewer};
 use zeolite_reconcile::{FrameLimit, Initiator};
 use zeolite_store::{BuildState, ReadError, ReconcileSet, SetOptions, SliceBudget, Store};
 
@@ -18,7 +18,9 @@ use super::anonymous_access::{AnonymousAccessCheck, Skipped};
 use super::copy_counter::CopyRecorder;
 use super::pool::Pool;
 use super::records::Records;
-use crate::machine::{Differences, Effect, Horizon, Input, ReconcileError, ReconcileStep, SetStep};
+use crate::machine::{
+    Differences, Effect, Flow, Horizon, Input, Position, ReconcileError, ReconcileStep, SetStep,
+};
 
 /// Maximum items in an in-memory NIP-77 set: 41 bytes each, 41 MB. The mirror splits larger sets
 /// into time windows.
@@ -51,6 +53,27 @@ pub trait LocalStore: Send + Sync + 'static {
     /// Sends new events that match the filter until the receiver is gone. Waits for a slow receiver,
     /// which misses nothing but ephemeral events.
     fn follow(&self, filter: Filter, events: mpsc::Sender<Vec<Event>>);
+
+    /// Where a `live_only` mirror resumes. With `None`, it starts with the events that arrive after
+    /// it has connected. Blocks.
+    fn live_position(&self, _flow: Flow) -> Option<Position> {
+        None
+    }
+
+    /// Saves the position for [`Self::live_position`]. Blocks.
+    fn save_live_position(&self, _flow: Flow, _position: Position) {}
+
+    /// Takes the place of [`Self::follow`] if the upload has a position. Sends the stored events
+    /// after it to `stored`, and only the ephemeral ones to `ephemeral`.
+    fn follow_from(
+        &self,
+        _after: Seq,
+        filter: Filter,
+        _stored: mpsc::Sender<LogBatch>,
+        ephemeral: mpsc::Sender<Vec<Event>>,
+    ) {
+        self.follow(filter, ephemeral);
+    }
 
     /// Where to persist sync state. With `None`, every start rereads everything from an upstream
     /// that does not support NIP-77. Called every second.
@@ -118,6 +141,9 @@ pub trait LocalStore: Send + Sync + 'static {
     }
 }
 
+/// Events from a store's log, possibly none, and the position up to which the log has been read.
+pub type LogBatch = (Vec<Event>, Seq);
+
 /// Runs one reconciliation step over a local set, which may change between steps. Blocks.
 pub type LocalSet = Box<dyn FnMut(SetStep<'_>) -> Result<Differences, ReconcileError> + Send>;
 
@@ -166,6 +192,8 @@ pub(super) struct StoreWorker<S> {
     submissions: mpsc::UnboundedSender<Vec<Event>>,
     /// The sender for new local events, handed to the store on `Effect::FollowLocal`.
     followed: Option<mpsc::Sender<Vec<Event>>>,
+    /// Where a `live_only` upload resumes, and the sender for the events from there on.
+    pub resumed: Option<(Seq, mpsc::Sender<LogBatch>)>,
     /// The current NIP-77 reconciliation, once its set has been built.
     comparison: Arc<Mutex<Option<Comparison>>>,
     pool: Option<Pool>,
@@ -196,6 +224,7 @@ impl<S: LocalStore> StoreWorker<S> {
             results,
             submissions,
             followed: Some(followed),
+            resumed: None,
             comparison: Arc::default(),
             pool: None,
             copy_recorder: None,
@@ -232,8 +261,13 @@ impl<S: LocalStore> StoreWorker<S> {
                 Input::LocalMatches { id, result: query::run(store, &filter, purpose) }
             }),
             Effect::FollowLocal => {
-                if let Some(followed) = self.followed.take() {
-                    self.store.follow(self.filter.clone(), followed);
+                let Some(followed) = self.followed.take() else { return };
+                let filter = self.filter.clone();
+                match self.resumed.take() {
+                    Some((after, stored)) => {
+                        self.store.follow_from(after, filter, stored, followed)
+                    }
+                    None => self.store.follow(filter, followed),
                 }
             }
             Effect::Reconcile { id, step } => {

@@ -22,13 +22,14 @@ use zeolite_proto::{Event, EventId, Filter};
 
 use super::anonymous_access::AnonymousAccessCheck;
 use super::copy_counter::CopyRecorder;
+use super::live_positions::LivePositions;
 use super::pool::Pool;
 use super::records::SyncStatePersister;
-use super::store::{LocalStore, StoreWorker};
+use super::store::{LocalStore, LogBatch, StoreWorker};
 use super::up_policy::{UpPolicy, Verdict};
 use crate::machine::{
-    Claims, Counts, Effect, End, Input, KeyUse, Machine, Phase, Progress, RecentIds, Selection,
-    SharedDelivery, Side, Summary, SyncSubject, may_authenticate,
+    Claims, Counts, Effect, End, Flow, Input, KeyUse, Machine, Phase, Progress, RecentIds,
+    Selection, SharedDelivery, Side, Summary, SyncSubject, may_authenticate,
 };
 use crate::settings::Settings;
 
@@ -138,6 +139,7 @@ struct Worker<S> {
     relay: Option<Connection>,
     store: Option<StoreWorker<S>>,
     persister: Option<SyncStatePersister>,
+    positions: Option<LivePositions<S>>,
     up_policy: Option<UpPolicy>,
     signer: Option<LoginSigner>,
     progress: watch::Sender<Progress>,
@@ -235,6 +237,7 @@ impl<S: LocalStore> WorkerSetup<S> {
             relay,
             store,
             persister: None,
+            positions: None,
             up_policy,
             signer: self.signer,
             progress: self.progress,
@@ -260,6 +263,8 @@ impl<S: LocalStore> WorkerSetup<S> {
         if worker.persister.is_none() {
             worker.machine.disable_digests();
         }
+        let (log_sender, mut log) = mpsc::channel(LIVE_BATCHES_MAX);
+        worker.positions = worker.load_positions(log_sender).await;
         worker.update_horizon();
         if let Some(hints) = worker.machine.connection_hints() {
             worker.upstream.connector().use_hints(hints);
@@ -294,6 +299,7 @@ impl<S: LocalStore> WorkerSetup<S> {
                 }
                 _ = every_second.tick() => {
                     worker.persist_sync_state().await;
+                    worker.save_positions();
                     worker.update_horizon();
                     worker.publish_progress(true);
                 }
@@ -301,12 +307,12 @@ impl<S: LocalStore> WorkerSetup<S> {
                 Some(verdicts) = async { Some(worker.up_policy.as_mut()?.next().await) } => {
                     verdicts.into_iter().for_each(|verdict| worker.apply_verdict(verdict));
                 }
-                Some(mut events) = followed.recv(), if worker.machine.wants_local_events() => {
-                    if let Some(downloaded) = &worker.lane.downloaded {
-                        events.retain(|event| !downloaded.lock().contains(&event.id()));
-                    }
-                    let inputs = events.into_iter().map(Input::LocalLive);
-                    inputs.for_each(|input| worker.handle(Side::From, input));
+                Some(events) = followed.recv(), if worker.machine.wants_local_events() => {
+                    worker.handle_local_events(events);
+                }
+                Some((events, seq)) = log.recv(), if worker.machine.wants_local_events() => {
+                    worker.handle_local_events(events);
+                    worker.handle(Side::From, Input::LogRead(seq));
                 }
                 Some(batch) = async { Some(worker.relay.as_mut()?.next(true).await) } => {
                     worker.handle_batch(Side::Into, batch);
@@ -358,6 +364,31 @@ impl<S: LocalStore> Worker<S> {
             persister.check_policy_state(|| worker.store.policy_state(), &mut self.machine);
             persister.save_if_due(records, &mut self.machine).await;
         }
+    }
+
+    async fn load_positions(&mut self, log: mpsc::Sender<LogBatch>) -> Option<LivePositions<S>> {
+        let worker = self.store.as_mut().filter(|_| self.machine.settings().live_only)?;
+        let download =
+            if self.lane.private.is_some() { Flow::PrivateDownload } else { Flow::Download };
+        let positions =
+            LivePositions::load(Arc::clone(&worker.store), download, &mut self.machine).await;
+        worker.resumed = positions.uploaded().map(|after| (after, log));
+        Some(positions)
+    }
+
+    fn save_positions(&mut self) {
+        if let Some(positions) = &mut self.positions {
+            // A download's position also advances while the upstream is quiet.
+            self.machine.handle(self.start.elapsed(), Side::From, Input::DeadlineReached);
+            positions.save(&self.machine);
+        }
+    }
+
+    fn handle_local_events(&mut self, mut events: Vec<Event>) {
+        if let Some(downloaded) = &self.lane.downloaded {
+            events.retain(|event| !downloaded.lock().contains(&event.id()));
+        }
+        events.into_iter().for_each(|event| self.handle(Side::From, Input::LocalLive(event)));
     }
 
     fn update_horizon(&mut self) {
@@ -497,6 +528,9 @@ impl<S: LocalStore> Worker<S> {
             }
         };
         let record = async {
+            if let Some(positions) = self.positions {
+                positions.close(&self.machine).await;
+            }
             if let Some(persister) = self.persister {
                 persister.close(&self.machine).await;
             }

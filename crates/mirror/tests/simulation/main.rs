@@ -9,6 +9,7 @@ mod age_limits;
 mod convergence;
 mod coverage;
 mod floods;
+mod forwarding;
 mod incomplete_responses;
 mod khatru;
 mod limits;

@@ -200,6 +200,83 @@ fn stores_that_mirror_each_other_become_equal() {
     });
 }
 
+/// Each link is killed at random, before or after it has saved its positions, and finds its peer down.
+#[test]
+fn live_only_tables_pass_on_every_new_event_and_no_history_through_restarts() {
+    for_seeds(40, |rng| {
+        let nodes = rng.random_range(2..5);
+        let mut ends = Vec::new();
+        for here in 1..nodes {
+            let there = rng.random_range(0..here);
+            let one_way = *[Direction::Down, Direction::Up].choose(rng).expect("two");
+            match rng.random() {
+                true => ends.push((here, there, Direction::Both)),
+                false => ends.extend([(here, there, one_way), (there, here, one_way)]),
+            }
+        }
+        let mut factory = Factory::unsigned(rng.random_range(0..1000));
+        let mut stores: Vec<_> = (0..nodes).map(|_| Store::new()).collect();
+        for (node, store) in stores.iter_mut().enumerate() {
+            store.publish(&parse(&factory.note(node, START_TIME - 1, "history")));
+            store.new_events.clear();
+        }
+        let histories: Vec<_> = stores.iter().map(shareable_ids).collect();
+        // A download resumes by `created_at`, so it misses what its upstream gets late from a third relay.
+        let is_pushed = ends.iter().all(|(.., dir)| *dir == Direction::Up);
+        let mut rngs = rngs(ends.len(), rng);
+        let links = ends.iter().zip(&mut rngs).map(|(&(here, there, dir), own)| {
+            let behaviour = Behaviour {
+                disconnect_one_in: *[0, 30, 100].choose(rng).expect("three"),
+                throttle_event_one_in: *[0, 10].choose(rng).expect("two"),
+                ..Behaviour::default()
+            };
+            let settings = Settings { dir, live_only: true, ..Settings::default() };
+            let mut link = link((here, there), settings, behaviour, own);
+            link.simulator.add_live_table(1);
+            link
+        });
+        let links = links.collect();
+        let mut network = Network { stores, links, now: Duration::ZERO };
+        let mut published = Vec::new();
+        for second in 0..FAULT_PERIOD.as_secs() {
+            if rng.random_ratio(1, 5) {
+                let node = rng.random_range(0..nodes);
+                let note = parse(&factory.note(node, START_TIME + second, "new"));
+                assert_eq!(network.publish(node, &note), Outcome::Stored);
+                published.push((node, note.id()));
+            }
+            let Link { here, simulator, .. } = &mut network.links[rng.random_range(0..ends.len())];
+            if rng.random() {
+                simulator.save_positions();
+            }
+            if rng.random_ratio(1, 20) {
+                let idle = network.now.saturating_sub(simulator.now());
+                simulator.restart_live_table(idle, network.stores[*here].log.len());
+                simulator.connect_failures_left = *[0, 0, 3, 8].choose(rng).expect("four");
+            }
+            network.run(Duration::from_secs(second + 1), Duration::from_secs(1));
+        }
+        network.links.iter_mut().for_each(|link| link.simulator.stop_faults_at(FAULT_PERIOD));
+        network.run(HOUR * 2, Duration::from_secs(60));
+        for (node, store) in network.stores.iter().enumerate() {
+            let held = shareable_ids(store);
+            for (origin, id) in &published {
+                let is_linked = ends
+                    .iter()
+                    .any(|it| [(node, *origin), (*origin, node)].contains(&(it.0, it.1)));
+                let is_due = is_pushed || is_linked;
+                assert!(held.contains(id) || !is_due, "{ends:?}: {node} lacks {id} of {origin}");
+            }
+            let old = histories.iter().filter(|history| !history.is_disjoint(&held));
+            assert_eq!(old.count(), 1, "{ends:?}: {node} has another relay's history");
+        }
+        for link in &network.links {
+            let progress = link.simulator.machine.progress();
+            assert!(!progress.is_incomplete(), "{ends:?}: {:?}", progress.findings);
+        }
+    });
+}
+
 /// Node 0 has no size limit. The others download from it, and mirror each other in a chain.
 #[test]
 fn flood_that_one_relay_keeps_for_months_stays_out_of_the_others() {

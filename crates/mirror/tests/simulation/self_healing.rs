@@ -195,6 +195,62 @@ fn check_healing(flood: &[Event], change: fn(&mut Simulator<'_>, &[Event]), rng:
     assert!(missed.is_empty(), "{:?} {:?}: {missed:?}", settings.dir, settings.mode);
 }
 
+/// Either side is down for hours or weeks, or cannot store anything, while the other accepts events.
+#[test]
+fn live_only_table_recovers_a_week_of_events_and_reports_a_longer_gap() {
+    for_seeds(40, |rng| {
+        let dir = *[Direction::Down, Direction::Both, Direction::Up].choose(rng).expect("three");
+        let settings = Settings { dir, live_only: true, ..Settings::default() };
+        let mut simulator = mirror(settings, Behaviour::default(), &history(30, 60, &[1]), rng);
+        simulator.add_live_table(0);
+        let mut number = 0;
+        for _ in 0..6 {
+            let hours = *[0, 1, 30, 160, 200, 500].choose(simulator.rng).expect("six");
+            let is_restarted = hours > 1 || simulator.rng.random();
+            let (start, end) = (simulator.now(), simulator.now() + HOUR * hours);
+            let mut new = Vec::new();
+            for _ in 0..simulator.rng.random_range(0..40) {
+                let at = simulator.rng.random_range(start.as_secs()..=end.as_secs());
+                number += 1;
+                let is_here = dir.is_up() && (!dir.is_down() || simulator.rng.random());
+                new.push((is_here, note(START_TIME + at, number)));
+            }
+            for (is_here, event) in &new {
+                let Simulator { local, upstream, .. } = &mut simulator;
+                if *is_here { &mut local.store } else { &mut upstream.store }.publish(event);
+                if !is_restarted && !is_here {
+                    simulator.on_external_event(start, false, event);
+                }
+            }
+            if is_restarted {
+                simulator.restart_live_table(end - start, simulator.local.store.log.len());
+            }
+            let is_disk_full = hours <= 1 && simulator.rng.random();
+            simulator.local.store.is_full = is_disk_full;
+            simulator.upstream.store.is_full = is_disk_full;
+            simulator.run(end + HOUR);
+            (simulator.local.store.is_full, simulator.upstream.store.is_full) = (false, false);
+            simulator.run(end + HOUR * 2);
+            simulator.on_external_event(end + HOUR * 2, false, &note(START_TIME + 1, 0));
+            simulator.run(end + HOUR * 3);
+            simulator.save_positions();
+
+            let [here, there] = contents(&simulator);
+            let is_reported = simulator.machine.progress().is_incomplete();
+            let findings = &simulator.machine.progress().findings;
+            let oldest = (START_TIME + end.as_secs()).saturating_sub(7 * DAY_S);
+            for (_, event) in &new {
+                let has_arrived = here.contains(&event.id()) && there.contains(&event.id());
+                let is_given_up = hours > 168 && event.created_at().0 <= oldest + 60;
+                assert!(has_arrived || (is_given_up && is_reported), "{dir:?}, {hours} h");
+                assert!(!has_arrived || event.created_at().0 >= oldest, "{dir:?}, {hours} h");
+            }
+            assert!(!is_reported || hours > 168 || !is_restarted, "{dir:?}: {findings:?}");
+            assert_eq!(stored_of(&history(30, 60, &[1]), &simulator.local.store), 0);
+        }
+    });
+}
+
 /// The history is too long for the samples to cover it.
 #[test]
 fn daily_runs_without_nip_77_heal_a_long_history_in_thirty_days() {

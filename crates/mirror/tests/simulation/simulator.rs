@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::time::Duration;
 
 use rand::RngExt;
-use zeolite_mirror::{Effect, Input, Machine, RelayLimits, Settings, Side, Summary};
-use zeolite_proto::{Event, EventId, EventParser, Filter, FromRelay, Outcome, Timestamp};
+use zeolite_mirror::{
+    Effect, Flow, Input, Machine, Position, RelayLimits, Settings, Side, Summary,
+};
+use zeolite_proto::{Event, EventId, EventParser, Filter, FromRelay, Outcome, Seq, Timestamp};
 use zeolite_testkit::{Factory, TestRng};
 
 use crate::local_side::LocalSide;
@@ -78,6 +80,9 @@ pub(crate) struct Simulator<'r> {
     steps: u64,
     /// Peak bytes read for upload but not yet accepted by the upstream.
     pub peak_upload_bytes: usize,
+    /// The saved positions of a `live_only` table, and how far its feed has read the store's log.
+    positions: Vec<(Flow, Position)>,
+    log_read: Option<usize>,
 }
 
 impl<'r> Simulator<'r> {
@@ -124,6 +129,8 @@ impl<'r> Simulator<'r> {
             summary: None,
             steps: 0,
             peak_upload_bytes: 0,
+            positions: Vec::new(),
+            log_read: None,
         }
     }
 
@@ -166,6 +173,7 @@ impl<'r> Simulator<'r> {
         self.machine.resume(serde_json::from_str(&saved).expect("a record can be read"));
         self.schedule.clear();
         self.actions.clear();
+        self.deadline = (Duration::ZERO, 0);
         self.commit_queue.clear();
         self.local.uncommitted = 0;
         self.local.is_followed = false;
@@ -176,6 +184,51 @@ impl<'r> Simulator<'r> {
         self.upstream.neg_bytes = 0;
         self.upstream.fingerprints = 0;
         self.upstream.requested.clear();
+    }
+
+    /// Gives a new `live_only` table its positions, as a relay does before it accepts events.
+    pub(crate) fn add_live_table(&mut self, log_end: usize) {
+        let time = Timestamp(START_TIME + self.now.as_secs());
+        let dir = self.machine.settings().dir;
+        let flows = [dir.is_up().then_some(Flow::Upload), dir.is_down().then_some(Flow::Download)];
+        let start = |flow| (flow, Position { seq: log_end as u64, time });
+        self.positions = flows.into_iter().flatten().map(start).collect();
+        self.restart_live_table(Duration::ZERO, log_end);
+    }
+
+    pub(crate) fn save_positions(&mut self) {
+        for (flow, position) in &mut self.positions {
+            *position = self.machine.live_position(*flow);
+        }
+    }
+
+    /// Like [`Self::restart`], from the positions that were last saved.
+    pub(crate) fn restart_live_table(&mut self, pause: Duration, log_end: usize) {
+        self.restart(self.machine.settings().clone(), pause);
+        for (flow, position) in &self.positions {
+            self.machine.resume_live(*flow, *position, Seq(log_end as u64));
+            if *flow == Flow::Upload {
+                self.log_read = Some(position.seq as usize);
+            }
+        }
+    }
+
+    /// Passes the next batch from the store's log. Returns false if there is none to pass.
+    fn read_log(&mut self) -> bool {
+        let is_wanted = self.local.is_followed && self.machine.wants_local_events();
+        let end = self.local.store.log.len();
+        let Some(after) = self.log_read.filter(|after| is_wanted && *after < end) else {
+            return false;
+        };
+        let through = end.min(after + self.rng.random_range(1..20));
+        for at in after..through {
+            if let Some(event) = self.local.store.get(&self.local.store.log[at]) {
+                self.handle(Side::From, Input::LocalLive(event));
+            }
+        }
+        self.handle(Side::From, Input::LogRead(Seq(through as u64)));
+        self.log_read = Some(through);
+        true
     }
 
     pub(crate) fn disconnect(&mut self) {
@@ -339,8 +392,13 @@ impl<'r> Simulator<'r> {
     }
 
     fn execute_effects(&mut self) {
-        while let Some((side, effect)) = self.machine.poll() {
-            self.execute(side, effect);
+        loop {
+            while let Some((side, effect)) = self.machine.poll() {
+                self.execute(side, effect);
+            }
+            if !self.read_log() {
+                break;
+            }
         }
         if let Some(time) = self.machine.deadline()
             && self.deadline.0 != time
@@ -434,7 +492,8 @@ impl<'r> Simulator<'r> {
         }
     }
 
-    fn stream_local_events(&mut self, fresh: Vec<Event>) {
+    fn stream_local_events(&mut self, mut fresh: Vec<Event>) {
+        fresh.retain(|event| self.log_read.is_none() || event.kind().is_ephemeral());
         if self.local.is_followed {
             fresh
                 .into_iter()

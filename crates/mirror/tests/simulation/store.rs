@@ -41,6 +41,8 @@ pub(crate) struct Store {
     pub is_full: bool,
     /// New events that were not passed on to mirrors yet.
     pub new_events: Vec<Event>,
+    /// Every event that was ever stored, in order. An event's `Seq` is its index plus one.
+    pub log: Vec<EventId>,
     ephemeral: HashSet<EventId>,
 }
 
@@ -60,6 +62,7 @@ impl Store {
             rejects_future: false,
             is_full: false,
             new_events: Vec::new(),
+            log: Vec::new(),
             ephemeral: HashSet::new(),
         }
     }
@@ -108,6 +111,9 @@ impl Store {
             OracleOutcome::Ephemeral if self.ephemeral.insert(id) => Outcome::Ephemeral,
             OracleOutcome::Ephemeral => Outcome::Duplicate,
         };
+        if outcome == Outcome::Stored {
+            self.log.push(id);
+        }
         if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
             self.new_events.push(event.clone());
         }

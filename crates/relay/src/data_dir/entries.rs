@@ -7,7 +7,7 @@ use zeolite_store::DATA_FILE;
 use super::restore::origin;
 use super::{
     EVICTION_FILE, LOADS_FILE, USED_REQUESTS_FILE, access, backup_copies, backup_status,
-    crash_marker, invitations, non_member_file, policy, relay_key, watermark_file,
+    crash_marker, forwarding, invitations, non_member_file, policy, relay_key, watermark_file,
 };
 
 /// The directory of `zeolite-db` consumer cursors.
@@ -42,7 +42,7 @@ pub(super) enum Class {
 }
 
 /// A trailing `*` matches any suffix. A test compares this with `docs/internals/store-format.md`.
-const ENTRIES: [(&str, Class); 32] = [
+const ENTRIES: [(&str, Class); 33] = [
     (DATA_FILE, Class::Data),
     (MIRRORS_DIR, Class::Positions),
     (CONSUMERS_DIR, Class::Positions),
@@ -70,6 +70,8 @@ const ENTRIES: [(&str, Class); 32] = [
     ("mirror.sock", Class::Local),
     // Client IP addresses must not be retained in backups.
     ("addresses.json", Class::Local),
+    // A mirror on a copy of the store would send the original's backlog again.
+    (forwarding::FILE, Class::Local),
     ("backup.json", Class::Local),
     (backup_status::DIR, Class::Local),
     ("swap-*", Class::Local),

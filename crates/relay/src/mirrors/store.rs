@@ -12,21 +12,24 @@ use futures_util::future::Either;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 use zeolite_mirror::{
-    Horizon, LocalSet, LocalStore, ReconcileError, Records, RelayAddress, Settings,
+    Flow, Horizon, LocalSet, LocalStore, LogBatch, Position, ReconcileError, Records, RelayAddress,
+    Settings,
 };
 use zeolite_plugin::revision;
 use zeolite_policy::Policy;
 use zeolite_proto::{
-    Event, EventId, Filter, Kind, Outcome, Prefix, PubKey, Reason, StorageLimit, Timestamp,
+    Event, EventId, Filter, Kind, Outcome, Prefix, PubKey, Reason, Seq, StorageLimit, Timestamp,
 };
 use zeolite_session::Publisher;
 use zeolite_store::{ReadError, Store};
 
 use self::load::MirrorRun;
+use super::UploadView;
 use super::core_link::{CoreLink, Leases};
-use super::{UploadView, upload_feed};
+use super::upload_feed::{self, LogSelection};
 use crate::config::Config;
 use crate::data_dir::access::{self, app_data};
+use crate::data_dir::forwarding::LinkKey;
 use crate::ingest::plugin::MirrorPlugin;
 use crate::ingest::{BatchOutcomes, EventGate, LoadSource, Upstream, Verification};
 use crate::limits::{JSON_BYTES_PER_RECORD_BYTE_MAX, PLUGIN_CHUNKS_QUEUED_MAX};
@@ -63,6 +66,8 @@ pub struct MirroredStore {
     authenticated_kinds: Option<Arc<BTreeSet<Kind>>>,
     /// A reload that changes this restarts the mirror.
     upload_view: UploadView,
+    /// Identifies the positions of a `live_only` mirror.
+    link_key: Option<LinkKey>,
 }
 
 /// A batch of events that has been submitted to the ingest queue.
@@ -109,6 +114,7 @@ impl MirroredStore {
         Self {
             authenticated_kinds: authenticated_kinds.map(Arc::new),
             upload_view,
+            link_key: mirror.live_only.then(|| LinkKey::new(core.store(), mirror, url)),
             people: Arc::new(mirror.people.iter().copied().collect()),
             verifier: yields.then(Arc::default),
             down_plugin: mirror.down_plugin.clone(),
@@ -137,6 +143,7 @@ impl MirroredStore {
             run: None,
             authenticated_kinds: None,
             upload_view: UploadView::unrestricted(),
+            link_key: None,
         }
     }
 
@@ -189,6 +196,31 @@ impl MirroredStore {
             drop(import);
             merge_outcomes(rejections, queued_outcomes)
         }
+    }
+
+    /// Follows the log from `after`, and the ephemeral events from now on.
+    fn spawn_feeds<T: Send + 'static>(
+        &self,
+        after: Seq,
+        filter: Filter,
+        stored: mpsc::Sender<T>,
+        ephemeral: mpsc::Sender<Vec<Event>>,
+        pack: fn(Vec<Event>, Seq) -> Option<T>,
+    ) {
+        let InheritedState { metrics, newest, ephemeral_feed, .. } = &self.inherited;
+        let link = self.link_key.as_ref().and_then(|key| key.load(&self.store, Flow::Upload));
+        let skipped = link.map(|link| link.skipped).unwrap_or_default();
+        let view = self.upload_view.clone();
+        let selection = LogSelection { view: view.clone(), filter: filter.clone(), skipped };
+        let (store, newest) = (self.store.clone(), newest.subscribe());
+        let followed = upload_feed::forward_stored(store, newest, after, selection, stored, pack);
+        tokio::spawn(async {
+            if let Err(error) = followed.await {
+                tracing::error!(%error, "cannot read new events to upload");
+            }
+        });
+        let (feed, metrics) = (ephemeral_feed.subscribe(), Arc::clone(metrics));
+        tokio::spawn(upload_feed::forward_ephemeral(feed, metrics, view, filter, ephemeral));
     }
 
     /// Whether this is a protected event of a configured person. The author has not published it
@@ -313,27 +345,26 @@ impl LocalStore for MirroredStore {
     }
 
     fn follow(&self, filter: Filter, events: mpsc::Sender<Vec<Event>>) {
-        let InheritedState { metrics, newest, ephemeral_feed, .. } = &self.inherited;
-        let followed = upload_feed::forward_stored(
-            self.store.clone(),
-            newest.subscribe(),
-            self.upload_view.clone(),
-            filter.clone(),
-            events.clone(),
-        );
-        tokio::spawn(async {
-            if let Err(error) = followed.await {
-                tracing::error!(%error, "cannot read new events to upload");
-            }
-        });
-        let (feed, view) = (ephemeral_feed.subscribe(), self.upload_view.clone());
-        tokio::spawn(upload_feed::forward_ephemeral(
-            feed,
-            Arc::clone(metrics),
-            view,
-            filter,
-            events,
-        ));
+        let pack = |found: Vec<Event>, _| (!found.is_empty()).then_some(found);
+        self.spawn_feeds(self.store.last_seq(), filter, events.clone(), events, pack);
+    }
+
+    fn follow_from(
+        &self,
+        after: Seq,
+        filter: Filter,
+        stored: mpsc::Sender<LogBatch>,
+        ephemeral: mpsc::Sender<Vec<Event>>,
+    ) {
+        self.spawn_feeds(after, filter, stored, ephemeral, |found, seq| Some((found, seq)));
+    }
+
+    fn live_position(&self, flow: Flow) -> Option<Position> {
+        Some(self.link_key.as_ref()?.load(&self.store, flow)?.position)
+    }
+
+    fn save_live_position(&self, flow: Flow, position: Position) {
+        self.link_key.iter().for_each(|key| key.save(&self.store, flow, position));
     }
 
     fn records(&self) -> Option<Records> {
@@ -423,6 +454,7 @@ impl LocalStore for MirroredStore {
         let source = self.run.as_ref().map(|run| run.source(url));
         Some(Self {
             upstream: Arc::new(self.upstream.sibling(url.url()).with_load_source(source)),
+            link_key: self.link_key.as_ref().map(|key| key.with_url(&self.store, url.url())),
             is_trusted,
             ..self.clone()
         })

@@ -16,21 +16,30 @@ use crate::metrics::Metrics;
 
 const BATCH_EVENTS_MAX: usize = 512;
 
-/// Tails the log and sends new events in `view` that match `filter`, until the receiver is dropped.
-pub(super) async fn forward_stored(
+/// The events that a mirror takes from the log.
+#[derive(Clone)]
+pub(super) struct LogSelection {
+    pub view: UploadView,
+    pub filter: Filter,
+    /// Ranges of the log to leave out, as `(after, through)`.
+    pub skipped: Vec<(u64, u64)>,
+}
+
+/// Tails the log after `sent`, until the receiver is dropped. `pack` makes the message, if any, for
+/// the selected events up to a position.
+pub(super) async fn forward_stored<T>(
     store: Store,
     mut newest: watch::Receiver<Seq>,
-    view: UploadView,
-    filter: Filter,
-    events: mpsc::Sender<Vec<Event>>,
+    mut sent: Seq,
+    selection: LogSelection,
+    events: mpsc::Sender<T>,
+    pack: fn(Vec<Event>, Seq) -> Option<T>,
 ) -> Result<(), ReadError> {
-    let mut sent = store.snapshot()?.ceiling();
     loop {
         let known = *newest.borrow_and_update();
         while sent < known {
-            let (store, view, filter) = (store.clone(), view.clone(), filter.clone());
-            let slice =
-                tokio::task::spawn_blocking(move || read(&store, sent, known, &view, &filter));
+            let (store, selection) = (store.clone(), selection.clone());
+            let slice = tokio::task::spawn_blocking(move || read(&store, sent, known, &selection));
             // A join error means that the relay is shutting down.
             let Ok(slice) = slice.await else { return Ok(()) };
             let (reached, found) = slice?;
@@ -39,7 +48,9 @@ pub(super) async fn forward_stored(
                 break;
             }
             sent = reached;
-            if !found.is_empty() && events.send(found).await.is_err() {
+            if let Some(message) = pack(found, reached)
+                && events.send(message).await.is_err()
+            {
                 return Ok(());
             }
         }
@@ -54,9 +65,13 @@ fn read(
     store: &Store,
     after: Seq,
     through: Seq,
-    view: &UploadView,
-    filter: &Filter,
+    LogSelection { view, filter, skipped }: &LogSelection,
 ) -> Result<(Seq, Vec<Event>), ReadError> {
+    let through = match skipped.iter().find(|(_, end)| after.0 < *end) {
+        Some(&(start, end)) if start <= after.0 => return Ok((Seq(end), Vec::new())),
+        Some(&(start, _)) => through.min(Seq(start)),
+        None => through,
+    };
     let budget = SliceBudget { events_max: BATCH_EVENTS_MAX, ..SliceBudget::UNLIMITED };
     let mut events = Vec::new();
     let reached = store.read_log(after, through, budget, &mut |_, event| {
@@ -125,7 +140,9 @@ mod tests {
         let (_announcer, newest) = watch::channel(Seq(5));
         // The receiver is dropped at once, which the feed notices only while it waits.
         let (events, _) = mpsc::channel(1);
-        let feed = forward_stored(store, newest, UploadView::unrestricted(), Filter::new(), events);
+        let (view, filter) = (UploadView::unrestricted(), Filter::new());
+        let selection = LogSelection { view, filter, skipped: Vec::new() };
+        let feed = forward_stored(store, newest, Seq::ZERO, selection, events, |_, _| Some(()));
         tokio::time::timeout(PATIENCE, feed).await.expect("the feed ends").unwrap();
     }
 }

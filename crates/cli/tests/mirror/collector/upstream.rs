@@ -34,6 +34,10 @@ pub(crate) enum Fault {
     RejectsAll,
     /// Rejects filters whose first kind is 5.
     RejectsDeletions,
+    /// Rejects filters with a long `#a` value, as strfry does.
+    RejectsLongValues,
+    /// Rejects filters with any `#a` value.
+    RejectsAddresses,
     /// Rejects filters with kind 4, using `@nostr-relay/core`'s error message.
     RejectsDms,
     /// Rejects a `REQ` for any other kind, using strfry's error message.
@@ -74,6 +78,12 @@ impl Fault {
                 (filter["kinds"].is_null() || kinds.any(|kind| kind == 1)).then(|| {
                     "blocked: an author must be specified to get their kind:1 notes".into()
                 })
+            }
+            Self::RejectsLongValues | Self::RejectsAddresses => {
+                let bytes_max = if self == Self::RejectsAddresses { 0 } else { 255 };
+                let mut values = filter["#a"].as_array()?.iter().filter_map(Value::as_str);
+                let is_rejected = values.any(|value| value.len() > bytes_max);
+                is_rejected.then(|| "blocked: not this value".into())
             }
             Self::RejectsAll if filter.is_object() => Some("blocked: not today".into()),
             Self::RejectsDms => kinds

@@ -1,14 +1,16 @@
 //! The pagination stage: reads all unsynced spans, then rescans a sample of the synced ones.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
 
 use zeolite_client::{Refusal, Refused, is_rare};
-use zeolite_proto::Timestamp;
+use zeolite_proto::{Kind, Timestamp};
 
 use super::context::{Context, LocalFailureCounter, ReplanReason, RoundOutcome};
 use crate::machine::interface::{ComparisonId, Differences, ReconcileStep, StepResult};
-use crate::machine::limits::WEEK_S;
+use crate::machine::limits::{PAGES_IN_FLIGHT_MAX, WEEK_S};
 use crate::machine::peer::{PageEvent, PagerOptions, Past};
+use crate::machine::plan::removals::admits;
 use crate::machine::plan::span::Span;
 use crate::machine::plan::strategy::CheckEffort;
 use crate::machine::plan::window::{ChunkKey, EventKey, Role, Window};
@@ -20,6 +22,10 @@ const DEEP_SEARCH_CHUNKS_MAX: usize = 4;
 
 /// Maximum age of a gap that counts as recent. Audits will rescan it, as they cover three days.
 const RECENT_GAP_S: u64 = 24 * 3600;
+
+/// How many of the newest removal requests of each kind are reread. Requests to vanish are rare, so
+/// one page usually holds them all.
+const NEWEST_REQUESTS: [(Kind, usize); 2] = [(Kind::VANISH, 500), (Kind::DELETION, 32)];
 
 /// Consecutive rejected windows after which the remaining ones are skipped.
 const REFUSALS_MAX: u32 = 20;
@@ -128,6 +134,9 @@ impl Paginating {
                 Pass::Whole(role) => self.read_unsynced(role, ctx),
                 Pass::Rescan(tier) => self.rescan(tier, ctx),
             }
+            if pass == Pass::Rescan(RescanTier::Newest) {
+                self.rescan_requests(ctx);
+            }
         }
         false
     }
@@ -177,6 +186,32 @@ impl Paginating {
                 let reserved =
                     tier == RescanTier::Newest && ctx.transfers.ledger.present_count() > 0;
                 self.begin_rescan(&window.over(span), budget - usize::from(reserved), ctx);
+            }
+        }
+    }
+
+    /// Rereads the removal requests apart from the other events, among which a backdated one would
+    /// hide for weeks. Between audits, only as many as fit in the round trip of the other rescans.
+    fn rescan_requests(&mut self, ctx: &mut Context<'_>) {
+        let mut windows = merge_windows_by_chunk(&self.windows);
+        // The requests that a filter with tags or ids misses are left to the removal pass.
+        windows.retain(|Window { chunk, .. }| {
+            self.newest.contains_key(&chunk.key)
+                && chunk.filter.tags.is_empty()
+                && chunk.filter.ids.is_none()
+        });
+        for (kind, limit) in NEWEST_REQUESTS {
+            for window in windows.iter().filter(|window| admits(&window.chunk.filter, kind)) {
+                let is_full = self.audit_s.is_none() && self.rescans.len() >= PAGES_IN_FLIGHT_MAX;
+                let is_unbounded =
+                    kind == Kind::DELETION && ctx.peer.known().quirks().ignores_limit;
+                let requests = Window::new(&window.filter().kinds([kind.0]), Role::EarlyDeletions);
+                if let Some(requests) = requests.filter(|_| !is_full && !is_unbounded)
+                    && let Entry::Vacant(entry) = self.rescans.entry(requests.chunk.key)
+                {
+                    entry.insert((requests.span, requests.span, limit));
+                    ctx.peer.paging.rescan_one_page(requests, limit);
+                }
             }
         }
     }
@@ -231,6 +266,11 @@ impl Paginating {
             }
             PageEvent::Crowded(window) => ctx.peer.paging.read(window, PagerOptions::default()),
             PageEvent::Rescanned(window, rest) => self.handle_rescanned(&window, rest, ctx),
+            // The relay serves these requests with the other events, if at all.
+            PageEvent::Refused(window, _) if window.chunk.role == Role::EarlyDeletions => {
+                ctx.peer.client.take_trouble();
+                self.skip(&window);
+            }
             PageEvent::Refused(window, refused) => {
                 self.replan_reason = Some(ReplanReason::Refused(window, refused))
             }

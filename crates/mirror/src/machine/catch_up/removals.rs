@@ -10,23 +10,28 @@
 //! A pass precedes the other transfers of each catch-up, and live requests are handled between
 //! catch-ups. The search finds requests that arrived long after their `created_at`. It covers only the
 //! newest events, except in a *thorough* pass, which is made weekly and whenever there is no sync state.
+//!
+//! A relay hides private events, so a lookup there does not find them. A request is therefore also sent
+//! if its author owns a private event that the mirror has sent, unless it names only public kinds.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use zeolite_proto::{Address, Event, Filter, Timestamp};
+use zeolite_proto::{Address, Event, Filter, Kind, Timestamp};
 use zeolite_store::removes;
 
 use super::context::Context;
 use crate::machine::interface::{ComparisonId, Effect, QueryPurpose, QueryResult, ReconcileError};
 use crate::machine::limits::WEEK_S;
-use crate::machine::peer::PageEvent;
 use crate::machine::peer::query::Query;
-use crate::machine::plan::removals::{RemovalScope, target_filters};
+use crate::machine::peer::{PageEvent, Peer};
+use crate::machine::plan::filter_people::short_hash;
+use crate::machine::plan::removals::{RemovalScope, admits, named_kinds, owners, target_filters};
 use crate::machine::plan::span::Span;
+use crate::machine::plan::strategy::SyncSubject;
 use crate::machine::results::evidence::Observation;
 use crate::machine::sync_state::coverage::Ticket;
 use crate::machine::sync_state::record::RemovalPasses;
-use crate::settings::Direction;
+use crate::settings::{Direction, Settings};
 
 /// How far a pass reaches back before the previous one, for clock skew and slow delivery.
 const OVERLAP_S: u64 = 600;
@@ -42,7 +47,7 @@ const BATCH_BYTES_MAX: usize = 32 << 10;
 const LIVE_BYTES_MAX: usize = 4 << 20;
 
 /// A query to run, for the scope with this index.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Task {
     scope: usize,
     purpose: QueryPurpose,
@@ -70,6 +75,9 @@ pub(in crate::machine) struct Removals {
     scopes: Vec<RemovalScope>,
     /// The sync state, by [`RemovalScope::key`].
     pub times: BTreeMap<u64, RemovalPasses>,
+    sends_private: bool,
+    /// Hashes of the keys that may delete the private events that were sent. Part of the sync state.
+    pub private_owners: BTreeSet<u64>,
     pass: Option<Pass>,
     live: VecDeque<(usize, Event)>,
     live_bytes: usize,
@@ -83,8 +91,59 @@ pub(in crate::machine) struct Removals {
 }
 
 impl Removals {
-    pub(super) fn new(scopes: Vec<RemovalScope>) -> Self {
-        Self { scopes, ..Self::default() }
+    pub(super) fn new(settings: &Settings) -> Self {
+        let scopes = RemovalScope::all(settings);
+        Self { scopes, sends_private: settings.sends_private(), ..Self::default() }
+    }
+
+    /// Replaces the scopes. Work in progress continues if they still hold the same requests.
+    pub(in crate::machine) fn set_scopes(&mut self, scopes: Vec<RemovalScope>, peer: &mut Peer) {
+        if !scopes.iter().map(RemovalScope::key).eq(self.scopes.iter().map(RemovalScope::key)) {
+            if self.is_paging() {
+                peer.stop_paging();
+            }
+            *self = Self { times: std::mem::take(&mut self.times), ..Self::default() };
+        }
+        self.scopes = scopes;
+    }
+
+    pub(in crate::machine) fn is_idle(&self) -> bool {
+        self.pass.is_none()
+            && self.live.is_empty()
+            && self.batch.is_empty()
+            && self.tasks.is_empty()
+            && self.running.is_none()
+    }
+
+    /// Whether another batch of live requests fits in the queue.
+    pub(in crate::machine) fn has_room(&self) -> bool {
+        self.live_bytes < LIVE_BYTES_MAX / 2
+    }
+
+    /// Remembers who may delete an event that goes to a relay. Returns whether that is news.
+    pub(in crate::machine) fn record_sent(&mut self, event: &Event) -> bool {
+        let known = self.private_owners.len();
+        if self.sends_private && !self.scopes.is_empty() && event.kind().is_confidential() {
+            self.private_owners.extend(owners(event).iter().map(|owner| short_hash(owner.0)));
+        }
+        self.private_owners.len() > known
+    }
+
+    /// Whether a request may remove a private event that the receiving relay would not show.
+    fn may_remove_hidden(&self, scope: &RemovalScope, request: &Event, has_store: bool) -> bool {
+        if !self.sends_private || (has_store && scope.direction == Direction::Down) {
+            return false;
+        }
+        let is_copied =
+            |kind: &Kind| kind.is_confidential() && scope.copied.iter().any(|it| admits(it, *kind));
+        let kinds = named_kinds(request);
+        let is_owner = self.private_owners.contains(&short_hash(request.pubkey().0));
+        // Without a store, no owners are known from earlier runs.
+        if kinds.is_empty() {
+            is_owner
+        } else {
+            kinds.iter().any(is_copied) && (is_owner || !has_store)
+        }
     }
 
     /// Queues a new event if it is a request in one of the scopes, and returns whether it is.
@@ -145,6 +204,21 @@ impl Removals {
                 RemovalPasses { latest: now, thorough: thorough.unwrap_or(now) },
             );
         }
+        self.open_pass(times, ctx);
+    }
+
+    /// Begins a pass that only reads the upstream's requests since this time.
+    pub(in crate::machine) fn begin_pass_since(&mut self, since: Timestamp, ctx: &Context<'_>) {
+        self.cancel();
+        let scopes = self.scopes.iter().enumerate();
+        for (scope, it) in scopes.filter(|(_, it)| it.direction == Direction::Down) {
+            let filter = it.requests.clone().since(since);
+            self.tasks.push(Task { scope, purpose: QueryPurpose::Requests, filter });
+        }
+        self.open_pass(BTreeMap::new(), ctx);
+    }
+
+    fn open_pass(&mut self, times: BTreeMap<u64, RemovalPasses>, ctx: &Context<'_>) {
         let local_failures_before = ctx.transfers.local_failures;
         self.pass =
             Some(Pass { times, found: VecDeque::new(), local_failures_before, has_failed: false });
@@ -157,7 +231,11 @@ impl Removals {
                 matches!(running, Running::Upstream(_)) && ctx.peer.paging.is_idle()
             };
             if let Some((task, Running::Upstream(query))) = self.running.take_if(has_ended) {
-                self.on_result(task, query.finish(), ctx);
+                let (events, error) = query.finish();
+                if error.is_none() || !events.is_empty() {
+                    self.on_result(task.clone(), Ok(events), ctx);
+                }
+                error.into_iter().for_each(|error| self.on_result(task.clone(), Err(error), ctx));
             }
             if self.running.is_some() {
                 return false;
@@ -192,7 +270,16 @@ impl Removals {
                 self.live_bytes -= bytes;
             }
             let is_down = self.scopes[scope].direction == Direction::Down;
-            let filters = target_filters(&requests, is_down && ctx.transfers.has_store);
+            let has_store = ctx.transfers.has_store;
+            // Such a request is looked up itself, and copied unless it is there already.
+            let for_hidden = requests
+                .iter()
+                .filter(|it| self.may_remove_hidden(&self.scopes[scope], it, has_store));
+            let filters = target_filters(
+                &requests,
+                is_down && has_store,
+                for_hidden.map(Event::id).collect(),
+            );
             if !filters.is_empty() {
                 let task = |filter| Task { scope, purpose: QueryPurpose::Targets, filter };
                 self.tasks.extend(filters.into_iter().map(task));
@@ -271,7 +358,7 @@ impl Removals {
                     self.tasks.push(read(scope.requests.clone()));
                 }
             }
-            (QueryPurpose::Targets, Ok(targets)) => self.copy_effective(&targets, ctx),
+            (QueryPurpose::Targets, Ok(targets)) => self.copy_effective(&task, &targets, ctx),
             (_, Ok(requests)) => {
                 if let Some(pass) = &mut self.pass {
                     pass.found.extend(requests.into_iter().map(|request| (task.scope, request)));
@@ -281,12 +368,23 @@ impl Removals {
         }
     }
 
-    /// Copies the requests of the batch that remove one of `targets`.
-    fn copy_effective(&mut self, targets: &[Event], ctx: &mut Context<'_>) {
-        let is_effective = |(_, request): &mut (usize, Event)| {
+    /// Copies the requests of the batch that remove one of `targets`, or may remove a hidden event.
+    fn copy_effective(&mut self, task: &Task, targets: &[Event], ctx: &mut Context<'_>) {
+        let is_effective = |(scope, request): &(usize, Event)| {
+            let is_absent =
+                task.filter.ids.is_some() && targets.iter().all(|it| it.id() != request.id());
             targets.iter().any(|target| removes(request.view(), target.view()))
+                || (is_absent
+                    && self.may_remove_hidden(
+                        &self.scopes[*scope],
+                        request,
+                        ctx.transfers.has_store,
+                    ))
         };
-        for (scope, request) in self.batch.extract_if(.., is_effective) {
+        let (effective, others): (Vec<_>, Vec<_>) =
+            self.batch.iter().cloned().partition(is_effective);
+        self.batch = others;
+        for (scope, request) in effective {
             if self.scopes[scope].direction == Direction::Up {
                 ctx.transfers.send(&[request.id()], ctx.peer);
             } else {
@@ -302,9 +400,14 @@ impl Removals {
                 let half = |span: Span| Task { filter: span.bound(&task.filter), ..task };
                 return self.tasks.extend([older, newer].map(half));
             }
+            // `DeletionsRefused` would stand for the requests by a collector's own people.
+            (ReconcileError::Unsupported(text), _)
+                if ctx.strategy.subject == SyncSubject::People =>
+            {
+                let kinds = task.filter.kinds.iter().flatten().copied().collect();
+                return ctx.evidence.add(Observation::KindsRefused { kinds, text });
+            }
             (ReconcileError::Unsupported(text), _) => {
-                // Asking for the other targets would only be rejected too.
-                self.tasks.retain(|it| (it.scope, it.purpose) != (task.scope, task.purpose));
                 return ctx.evidence.add(Observation::DeletionsRefused(text));
             }
             (error, _) if self.is_at_upstream(&task) => {

@@ -23,6 +23,7 @@ impl Machine {
     pub(in crate::machine) fn advance(&mut self) {
         let now = self.peer.now();
         self.transfers.ledger.set_now(now);
+        self.watch_live_subscription();
         if let Some(into) = &mut self.into {
             into.advance(now);
             if let Some(trouble) = into.peer.client.take_trouble() {
@@ -57,15 +58,7 @@ impl Machine {
             return;
         }
         if self.settings.live_only {
-            // With `live_only`, no catch-up follows a gap, so refresh the findings here.
-            if self.schedule.take_due(self.peer.now()).is_some() {
-                self.conclude(None);
-            }
-            let (catch_up, mut ctx) = self.context();
-            catch_up.removals.pump(&mut ctx);
-            self.peer.pump(self.transfers.capacity());
-            self.needs_advance |= self.handle_peer_events();
-            return self.peer.client.note_gain();
+            return self.advance_live_only();
         }
         self.coverage.commit(self.transfers.inbox.oldest_ticket(), self.peer.wall());
         if !self.catch_up.is_running()
@@ -124,6 +117,7 @@ impl Machine {
     pub(in crate::machine) fn restart_catch_up(&mut self) {
         let (catch_up, mut ctx) = self.context();
         catch_up.cancel(&mut ctx);
+        self.live_downloads.rewind();
         self.schedule.record_gap();
     }
 

@@ -6,6 +6,7 @@ use zeolite_client::RelayRole;
 
 use crate::machine::Machine;
 use crate::machine::peer::claims::{Claimant, Claims};
+use crate::machine::plan::removals::RemovalScope;
 use crate::machine::plan::scope::{Scope, Selection};
 use crate::machine::plan::strategy::{KeyUse, SyncSubject};
 use crate::machine::results::evidence::Observation;
@@ -13,7 +14,7 @@ use crate::machine::sync_state::record::Record;
 use crate::machine::sync_state::rejections::Rejected;
 use crate::machine::transfers::Ledger;
 use crate::machine::transfers::restore_delivery::SharedDelivery;
-use crate::settings::Settings;
+use crate::settings::{Direction, Settings};
 
 /// Setup methods, to be called before the first input.
 impl Machine {
@@ -103,7 +104,12 @@ impl Machine {
             self.retry_blocked();
         }
         self.peer.scope = scope.clone();
-        self.peer.removal_filters.clear();
+        let scopes = |filters| {
+            if selection.is_private { Vec::new() } else { RemovalScope::of_mentions(filters) }
+        };
+        self.peer.removal_filters =
+            RemovalScope::live_filters(scopes(&selection.live), Direction::Down);
+        self.catch_up.removals.set_scopes(scopes(&selection.stored), &mut self.peer);
         if !self.settings.is_one_shot() {
             self.peer.subscribe_live();
             self.schedule.on_filter_change();

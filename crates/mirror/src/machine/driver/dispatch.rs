@@ -26,7 +26,7 @@ impl Machine {
         are_any
     }
 
-    fn handle_peer_event(&mut self, event: PeerEvent) {
+    pub(super) fn handle_peer_event(&mut self, event: PeerEvent) {
         match event {
             PeerEvent::Live(event) => {
                 let is_removal = !self.peer.removal_filters.is_empty()
@@ -35,6 +35,9 @@ impl Machine {
                 if !is_removal {
                     self.receive(event, Origin::Live);
                 }
+            }
+            PeerEvent::Page(event) if self.live_downloads.is_reading() => {
+                self.handle_gap_page(event)
             }
             PeerEvent::Page(event) if self.catch_up.removals.is_paging() => {
                 let (catch_up, mut ctx) = self.context();
@@ -64,6 +67,10 @@ impl Machine {
             | PeerEvent::Session(_)
             | PeerEvent::ProbeResult(_) => self.pass_to_catch_up(event),
             PeerEvent::Upload(update, event) => {
+                event.iter().for_each(|event| self.record_sent(event));
+                if self.settings.live_only {
+                    self.on_live_upload_update(&update, event.as_ref());
+                }
                 if let Some(observation) =
                     self.transfers.record_upload(update, event.as_ref(), &mut self.peer)
                 {
@@ -102,6 +109,9 @@ impl Machine {
         if self.is_local_lost {
             return;
         }
+        if self.into.is_some() {
+            self.record_sent(&event);
+        }
         let peer = &self.peer;
         if origin != Origin::Live && peer.tail.has_missed(&event, peer.wall(), peer.now()) {
             self.missed_live.get_or_insert(event.id());
@@ -112,6 +122,12 @@ impl Machine {
             self.peer.record_unsolicited();
         } else if origin == Origin::Live {
             self.peer.client.note_gain();
+        }
+    }
+
+    fn record_sent(&mut self, event: &Event) {
+        if self.catch_up.removals.record_sent(event) {
+            self.coverage.mark_changed();
         }
     }
 

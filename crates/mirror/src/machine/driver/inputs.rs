@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use zeolite_client::{DialFailure, RelayLimits};
-use zeolite_proto::{Event, EventId, Outcome, Prefix, Reason, StorageLimit, Timestamp};
+use zeolite_proto::{EventId, Outcome, Prefix, Reason, StorageLimit, Timestamp};
 
 use crate::machine::interface::{Effect, Input, Side};
 use crate::machine::limits::LOCAL_OUTAGES_MAX;
@@ -12,7 +12,6 @@ use crate::machine::results::evidence::Observation;
 use crate::machine::results::progress::End;
 use crate::machine::transfers::{self, Mark, Origin};
 use crate::machine::{ConnectionState, Machine};
-use crate::settings::Direction;
 
 /// Consecutive events that the local side may fail to store before the catch-up is abandoned.
 const INGEST_FAILURES_MAX: u32 = 256;
@@ -49,7 +48,12 @@ impl Machine {
                 let (catch_up, mut ctx) = self.context();
                 catch_up.removals.on_local_matches(id, result, &mut ctx);
             }
-            Input::LocalLive(event) => self.on_local_event(event),
+            Input::LocalLive(event)
+                if self.settings.dir.is_up() && !self.settings.is_one_shot() =>
+            {
+                self.upload_live(event)
+            }
+            Input::LogRead(seq) => self.on_log_read(seq),
             Input::LoginSigned { id, event } => self.peer.send_login(id, &event),
             Input::LocalLost { reason } => self.on_local_lost(reason),
             Input::LocalBack => {
@@ -60,7 +64,10 @@ impl Machine {
                 }
             }
             Input::Stop => self.finish(End::Stopped),
-            Input::DeadlineReached | Input::Disconnected { .. } | Input::Received(_) => {}
+            Input::DeadlineReached
+            | Input::Disconnected { .. }
+            | Input::Received(_)
+            | Input::LocalLive(_) => {}
         }
         self.handle_peer_events();
     }
@@ -218,7 +225,7 @@ impl Machine {
                 self.coverage.forget(Span::second(entry.created_at));
             }
             if has_failed && entry.origin == Origin::Live {
-                self.on_live_event_dropped();
+                self.on_download_dropped();
             }
         }
         if self.ingest_failures >= INGEST_FAILURES_MAX && self.catch_up.is_running() {
@@ -227,22 +234,6 @@ impl Machine {
             let (catch_up, mut ctx) = self.context();
             catch_up.cancel(&mut ctx);
             self.finish_catch_up();
-        }
-    }
-
-    fn on_local_event(&mut self, event: Event) {
-        let is_wanted = self.settings.dir.is_up() && !self.settings.is_one_shot();
-        if is_wanted && !self.scope.may_upload(event.view()) {
-            self.catch_up.removals.offer_live(&event, Direction::Up);
-        } else if is_wanted && !self.transfers.send_live(event, &mut self.peer) {
-            self.on_live_event_dropped();
-        }
-    }
-
-    fn on_live_event_dropped(&mut self) {
-        self.schedule.record_lost_event(self.peer.now());
-        if self.settings.live_only {
-            self.evidence.add(Observation::LiveDropped);
         }
     }
 }

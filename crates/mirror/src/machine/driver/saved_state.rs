@@ -15,6 +15,8 @@ use crate::settings::Mode;
 impl Machine {
     /// Restores the sync state of an earlier machine. Call it before the first input.
     pub fn resume(&mut self, record: Record) {
+        // Once an event is deleted, no comparison can tell again that it was sent.
+        self.catch_up.removals.private_owners = record.private_owners.clone();
         if self.settings.full || self.settings.dry_run {
             return;
         }
@@ -48,6 +50,7 @@ impl Machine {
             pieces: self.coverage.chunks.clone(),
             outlines: self.coverage.digests.clone(),
             removal_passes: self.catch_up.removals.times.clone(),
+            private_owners: self.catch_up.removals.private_owners.clone(),
             unshown_kinds: self.coverage.unshown_kinds.clone(),
             state: self.state_tracker.state.clone(),
             ids: self.transfers.ledger.to_saved_lists(),

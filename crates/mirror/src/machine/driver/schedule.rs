@@ -13,6 +13,9 @@ const RETRY_MAX: Duration = Duration::from_secs(600);
 const DELAY_PER_DUPLICATE: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
 
+/// How long a `live_only` mirror waits before it retries what has failed.
+const LIVE_RETRY_DELAY: Duration = Duration::from_secs(30);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::machine) enum DueReason {
     /// Events may have been missed.
@@ -64,6 +67,10 @@ impl Schedule {
     pub(in crate::machine) fn record_lost_event(&mut self, now: Duration) {
         self.is_urgent = true;
         self.timer = self.timer.map(|at| at.min(now + BACKOFF_MAX));
+    }
+
+    pub(in crate::machine) fn retry_live(&mut self, now: Duration) {
+        self.set_timer(now, LIVE_RETRY_DELAY);
     }
 
     /// If a catch-up is due, returns the reason and clears it.

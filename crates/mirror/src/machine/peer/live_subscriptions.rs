@@ -206,6 +206,19 @@ impl Tail {
         !self.subscriptions.is_empty() && self.subscriptions.iter().all(is_live)
     }
 
+    /// Whether the subscriptions are live, apart from any that the relay rejects for good.
+    pub(in crate::machine) fn is_streaming(&self) -> bool {
+        let is_live = |it: &Subscription| matches!(it.state, State::Live { .. });
+        let is_lost = |it: &Subscription| {
+            let is_rejected =
+                it.refusal.as_ref().is_some_and(Refused::is_objection) && !it.was_live;
+            let is_stalled = it.is_overdue && is_gift_wraps(&it.filters[0]);
+            is_rejected || is_stalled || matches!(it.state, State::Off)
+        };
+        self.subscriptions.iter().any(is_live)
+            && self.subscriptions.iter().all(|it| is_live(it) || is_lost(it))
+    }
+
     /// The filter chunks of rejected subscriptions, each with its rejection.
     pub(in crate::machine) fn refusals(&self) -> impl Iterator<Item = (&Filter, &Refused)> {
         self.subscriptions.iter().flat_map(|Subscription { filters, refusal, .. }| {

@@ -26,7 +26,12 @@ impl Peer {
 
     /// The Unix time up to which all new events were received. `None` if a subscription is down.
     pub(in crate::machine) fn live_until(&self) -> Option<Timestamp> {
-        self.tail.is_fully_live().then(|| self.wall_at(self.last_message_at))
+        self.tail.is_fully_live().then(|| self.last_heard())
+    }
+
+    /// The Unix time of the relay's latest message.
+    pub(in crate::machine) fn last_heard(&self) -> Timestamp {
+        self.wall_at(self.last_message_at)
     }
 
     /// Starts a NIP-77 session. Returns the maximum message size in bytes.

@@ -113,6 +113,12 @@ impl Paging {
         self.readers.push_back(Reader { window, method, in_flight: None });
     }
 
+    /// Like [`Self::rescan`], with a single request.
+    pub(in crate::machine) fn rescan_one_page(&mut self, window: Window, limit: usize) {
+        let method = Method::Rescan(Rescanner::of_one_page(window.span, limit));
+        self.readers.push_back(Reader { window, method, in_flight: None });
+    }
+
     pub(in crate::machine) fn is_idle(&self) -> bool {
         self.readers.is_empty() && self.events.is_empty()
     }

@@ -6,9 +6,12 @@ use zeolite_client::{Refusal, Refused, is_rare};
 use zeolite_proto::{Event, EventId, Filter};
 
 use super::{PageEvent, PagerOptions, Peer};
-use crate::machine::interface::{QUERY_BYTES_MAX, QueryResult, ReconcileError};
+use crate::machine::interface::{QUERY_BYTES_MAX, ReconcileError};
 use crate::machine::plan::removals::is_for_requests;
 use crate::machine::plan::window::{Role, Window};
+
+/// After this many rejected chunks, the relay is taken to reject the whole query.
+const REJECTED_CHUNKS_MAX: usize = 8;
 
 /// A query in flight. It needs the peer's pagination for itself.
 #[derive(Debug)]
@@ -17,12 +20,14 @@ pub(in crate::machine) struct Query {
     events: HashMap<EventId, Event>,
     bytes: usize,
     error: Option<ReconcileError>,
+    rejected_chunks: usize,
 }
 
 impl Query {
     /// A filter with a `limit` yields about that many events for each of its chunks.
     pub(in crate::machine) fn start(filter: Filter, peer: &mut Peer) -> Self {
-        let query = Self { filter, events: HashMap::new(), bytes: 0, error: None };
+        let query =
+            Self { filter, events: HashMap::new(), bytes: 0, error: None, rejected_chunks: 0 };
         query.request(peer);
         query
     }
@@ -53,7 +58,7 @@ impl Query {
             }
             PageEvent::Unread(window, _) => {
                 let text = format!("its pages do not show all {}", window.span);
-                self.fail(ReconcileError::Unsupported(text), peer);
+                self.skip_chunk(text, peer);
             }
             PageEvent::Refused(window, refused) => self.on_refused(&window, refused, peer),
             _ => {}
@@ -75,17 +80,26 @@ impl Query {
             Refusal::Unclear => {}
             kind if kind.may_pass() => self.fail(ReconcileError::Busy(refused.text), peer),
             _ if is_of_other_kinds => {}
-            _ => self.fail(ReconcileError::Unsupported(refused.text), peer),
+            _ => self.skip_chunk(refused.text, peer),
+        }
+    }
+
+    fn skip_chunk(&mut self, text: String, peer: &mut Peer) {
+        self.error = Some(ReconcileError::Unsupported(text));
+        self.rejected_chunks += 1;
+        if self.rejected_chunks >= REJECTED_CHUNKS_MAX && self.events.is_empty() {
+            peer.stop_paging();
         }
     }
 
     fn fail(&mut self, error: ReconcileError, peer: &mut Peer) {
+        self.events.clear();
         self.error = Some(error);
         peer.stop_paging();
     }
 
-    /// The result, once the peer's pagination is idle.
-    pub(in crate::machine) fn finish(self) -> QueryResult {
-        self.error.map_or_else(|| Ok(self.events.into_values().collect()), Err)
+    /// The events, and why there may be more. Call it once the peer's pagination is idle.
+    pub(in crate::machine) fn finish(self) -> (Vec<Event>, Option<ReconcileError>) {
+        (self.events.into_values().collect(), self.error)
     }
 }

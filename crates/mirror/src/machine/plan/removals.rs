@@ -5,13 +5,16 @@
 
 use std::collections::BTreeSet;
 
-use zeolite_proto::{Address, Event, EventId, Filter, Kind, TagStr};
+use zeolite_proto::{Address, Event, EventId, Filter, Kind, PubKey, TagStr};
 
 use super::filter_people::short_hash;
 use crate::settings::{Direction, Settings};
 
 /// How many of an author's events to look up for a request to vanish. It does not remove all kinds.
 const VANISH_TARGETS_MAX: u64 = 4;
+
+/// The longest tag value in a filter. strfry rejects a request with a longer one.
+const TAG_VALUE_BYTES_MAX: usize = 255;
 
 /// The requests of one kind that are missing from the filters, in one direction.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,7 +27,7 @@ pub(in crate::machine) struct RemovalScope {
 }
 
 impl RemovalScope {
-    /// Returns nothing for a collector, which fetches all requests by its people.
+    /// The scopes of the configured filters. A collector's are made by [`Self::of_mentions`].
     pub(in crate::machine) fn all(settings: &Settings) -> Vec<Self> {
         let mut scopes = Vec::new();
         if settings.people.is_empty() && !settings.dry_run {
@@ -36,6 +39,25 @@ impl RemovalScope {
             }
         }
         scopes
+    }
+
+    /// The scopes for a collector's filters. It copies all requests by its people, whatever the
+    /// kinds, so only those by the other people who mention them are left.
+    pub(in crate::machine) fn of_mentions(filters: &[Filter]) -> Vec<Self> {
+        // A gift wrap is deleted by its recipient.
+        let is_of_others =
+            |it: &&Filter| it.authors.is_none() && it.kinds.as_deref() != Some(&[Kind::GIFT_WRAP]);
+        let timeless = |it: &Filter| Filter { since: None, limit: None, ..it.clone() };
+        let copied: Vec<Filter> = filters.iter().filter(is_of_others).map(timeless).collect();
+        let scope = |kind: Kind| {
+            let requests = Filter::new().kinds([kind.0]);
+            Self { direction: Direction::Down, requests, copied: copied.clone() }
+        };
+        if copied.is_empty() {
+            Vec::new()
+        } else {
+            [Kind::DELETION, Kind::VANISH].map(scope).into()
+        }
     }
 
     fn of_filters(filters: &[Filter], direction: Direction) -> Vec<Self> {
@@ -69,12 +91,9 @@ impl RemovalScope {
     }
 
     /// The filters that subscribe to new requests in this direction.
-    pub(in crate::machine) fn live_filters(
-        settings: &Settings,
-        direction: Direction,
-    ) -> Vec<Filter> {
+    pub(in crate::machine) fn live_filters(scopes: Vec<Self>, direction: Direction) -> Vec<Filter> {
         let mut live: Vec<Filter> = Vec::new();
-        for scope in Self::all(settings).into_iter().filter(|it| it.direction == direction) {
+        for scope in scopes.into_iter().filter(|it| it.direction == direction) {
             match live.iter_mut().find(|filter| filter.authors == scope.requests.authors) {
                 Some(filter) => filter.kinds = Some([Kind::DELETION, Kind::VANISH].into()),
                 None => live.push(scope.requests),
@@ -95,27 +114,34 @@ impl RemovalScope {
     }
 
     /// Filters for the deletion requests that name these events by id or, if `may_name` allows it, by
-    /// event address.
+    /// event address. For an address that is too long to send, they match all of its author's requests.
     pub(in crate::machine) fn requests_for(
         &self,
         events: &[Event],
         may_name: impl Fn(&Address) -> bool,
     ) -> Vec<Filter> {
         let addresses = events.iter().filter_map(|event| event.view().address()).filter(may_name);
-        let addresses = addresses.map(|Address { kind, author, d }| {
-            format!("{}:{author}:{}", kind.0, String::from_utf8_lossy(&d))
-        });
+        let (short, long): (Vec<_>, Vec<_>) =
+            addresses.partition(|it| address_tag_value(it).is_some());
         let by_id = self.requests.clone().tag('e', events.iter().map(Event::id));
-        let by_address = self.requests.clone().tag('a', addresses);
-        [by_id, by_address].into_iter().filter(|filter| !filter.matches_nothing()).collect()
+        let by_address = self.requests.clone().tag('a', short.iter().filter_map(address_tag_value));
+        let by_author = self.requests.clone().authors(long.iter().map(|address| address.author));
+        [by_id, by_address, by_author]
+            .into_iter()
+            .filter(|filter| !filter.matches_nothing())
+            .collect()
     }
 }
 
 /// Filters for the events that the requests may remove. A relay serves gift wraps only to their
-/// recipient, so `with_gift_wraps` is for a store.
-pub(in crate::machine) fn target_filters(requests: &[Event], with_gift_wraps: bool) -> Vec<Filter> {
+/// recipient, so `with_gift_wraps` is for a store. The filters also match the events with these `ids`.
+pub(in crate::machine) fn target_filters(
+    requests: &[Event],
+    with_gift_wraps: bool,
+    mut ids: Vec<EventId>,
+) -> Vec<Filter> {
     let mut filters = Vec::new();
-    let (mut ids, mut addresses) = (Vec::new(), BTreeSet::<Address>::new());
+    let mut addresses = BTreeSet::<Address>::new();
     for request in requests {
         let author = request.pubkey();
         if request.kind() == Kind::VANISH {
@@ -140,12 +166,38 @@ pub(in crate::machine) fn target_filters(requests: &[Event], with_gift_wraps: bo
         let authors = Filter::new().authors(addresses.iter().map(|address| address.author));
         authors.kinds(addresses.iter().map(|address| address.kind.0))
     };
-    let (unnamed, named): (Vec<_>, Vec<_>) = addresses.iter().partition(|it| it.d.is_empty());
+    let (unnamed, named): (Vec<_>, Vec<_>) =
+        addresses.iter().partition(|it| it.d.is_empty() || it.d.len() > TAG_VALUE_BYTES_MAX);
     let names = named.iter().map(|address| String::from_utf8_lossy(&address.d));
     filters.extend([of_addresses(&named).tag('d', names), of_addresses(&unnamed)]);
     filters.push(Filter::new().ids(ids));
     filters.retain(|filter| !filter.matches_nothing());
     filters
+}
+
+/// An event address as the value of an `a` tag. `None` if it is too long for a filter.
+pub(crate) fn address_tag_value(Address { kind, author, d }: &Address) -> Option<String> {
+    let value = format!("{}:{author}:{}", kind.0, String::from_utf8_lossy(d));
+    (value.len() <= TAG_VALUE_BYTES_MAX).then_some(value)
+}
+
+/// The keys that may delete an event: a gift wrap's recipients (NIP-59), or else the author.
+pub(in crate::machine) fn owners(event: &Event) -> Vec<PubKey> {
+    let recipients = event.view().letter_tags().filter_map(|tag| match tag {
+        (b'p', TagStr::Hex(key)) => Some(PubKey(*key)),
+        _ => None,
+    });
+    if event.kind() == Kind::GIFT_WRAP { recipients.collect() } else { vec![event.pubkey()] }
+}
+
+/// The kinds that a request says it removes, in its `k` and `a` tags.
+pub(in crate::machine) fn named_kinds(request: &Event) -> Vec<Kind> {
+    let kinds = request.view().letter_tags().filter_map(|tag| match tag {
+        (b'k', TagStr::Text(text)) => str::from_utf8(text).ok()?.parse().ok().map(Kind),
+        (b'a', text) => Address::parse(text).map(|address| address.kind),
+        _ => None,
+    });
+    kinds.collect()
 }
 
 /// Whether the filter lists kinds, and all of them are requests to remove events.
@@ -162,7 +214,7 @@ fn has_only_unremovable_kinds(filter: &Filter) -> bool {
     filter.kinds.as_deref().is_some_and(|kinds| kinds.iter().all(is_unremovable))
 }
 
-pub(super) fn admits(filter: &Filter, kind: Kind) -> bool {
+pub(in crate::machine) fn admits(filter: &Filter, kind: Kind) -> bool {
     filter.kinds.as_deref().is_none_or(|kinds| kinds.contains(&kind))
 }
 

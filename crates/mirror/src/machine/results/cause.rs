@@ -92,7 +92,8 @@ causes! {
     /// pagination. This is a failure with `mode = "negentropy"`.
     Contradicted = "contradicted", failure_without_pagination;
     /// The upstream rejects or ignores the live subscription, so new events arrive only at the next
-    /// comparison. This is a failure with `live_only`.
+    /// comparison. With `live_only`, this is a failure, and also reports a gap that the
+    /// mirror could not close.
     NotLive = "not_live", failure_without_audits;
     /// Some events exceed the other relay's message size limit. The note lists the ids of the first
     /// ten.

@@ -86,6 +86,11 @@ pub(in crate::machine) enum Observation {
     LiveSilent,
     /// A live event was dropped, and no audit will recover it.
     LiveDropped,
+    /// A `live_only` mirror has not passed on the events of this period.
+    LiveGap {
+        span: Span,
+        why: String,
+    },
     TooLarge {
         id: EventId,
         bytes: usize,
@@ -141,7 +146,9 @@ impl Observation {
             Self::ReturnedNothing => Cause::NothingShown,
             Self::Rescanned => Cause::PastNotRead,
             Self::LocalFailed(_) => Cause::LocalFailure,
-            Self::LiveRefused(_) | Self::LiveSilent | Self::LiveDropped => Cause::NotLive,
+            Self::LiveRefused(_) | Self::LiveSilent | Self::LiveDropped | Self::LiveGap { .. } => {
+                Cause::NotLive
+            }
             Self::TooLarge { .. } => Cause::TooLarge,
             Self::NotAccepted { .. } => Cause::NotAccepted,
             Self::RefusedThere(_) => Cause::RefusedThere,

@@ -153,6 +153,7 @@ fn message_for(observation: &Observation) -> String {
         Observation::LocalFailed(text) => format!("the local side has failed: {text}"),
         Observation::LiveRefused(text) => format!("the live subscription is rejected: \"{text}\""),
         Observation::LiveSilent => "the relay sends nothing on the live subscription".into(),
+        Observation::LiveGap { span, why } => format!("{span} may be missing: {why}"),
         Observation::LiveDropped => "new events came faster than they could be passed on".into(),
         Observation::TooLarge { id, bytes } => format!("{id} ({bytes} bytes)"),
         Observation::NotAccepted { id, text } => {

@@ -1,6 +1,6 @@
 //! The serialized form of the sync state, which lets a mirror resume after a restart.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +31,8 @@ pub struct Record {
     pub(in crate::machine) outlines: BTreeMap<ChunkKey, Digest>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(in crate::machine) removal_passes: BTreeMap<u64, RemovalPasses>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(in crate::machine) private_owners: BTreeSet<u64>,
     pub(in crate::machine) unshown_kinds: Option<Vec<u16>>,
     pub(in crate::machine) state: State,
     pub(in crate::machine) ids: IdLists,

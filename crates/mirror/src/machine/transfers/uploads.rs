@@ -11,7 +11,7 @@ use crate::machine::peer::{DownloadEvent, Peer};
 use crate::machine::results::evidence::Observation;
 use crate::machine::sync_state::rejections::Rejected;
 
-/// With `live_only`, the upload queue is this many times larger, because no audit will recover a dropped event.
+/// With `live_only` and no store, the upload queue is this many times larger, because no audit will recover a dropped event.
 const LIVE_ONLY_QUEUE_FACTOR: usize = 4;
 
 impl Transfers {
@@ -128,8 +128,9 @@ impl Transfers {
         {
             return true;
         }
-        let has_room =
-            peer.upload.has_room(if self.is_live_only { LIVE_ONLY_QUEUE_FACTOR } else { 1 });
+        // A store's events are only passed while the machine wants them, one batch at a time.
+        let has_room = (self.is_live_only && self.has_store)
+            || peer.upload.has_room(if self.is_live_only { LIVE_ONLY_QUEUE_FACTOR } else { 1 });
         if has_room {
             self.read_back.classify(&event);
             peer.upload.push_event(event);

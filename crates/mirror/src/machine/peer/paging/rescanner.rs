@@ -22,6 +22,10 @@ impl Rescanner {
         Self { rest: Some(span), budget, limit_min: (budget / 2).min(16), is_budget_spent: false }
     }
 
+    pub(super) fn of_one_page(span: Span, limit: usize) -> Self {
+        Self { limit_min: limit, ..Self::new(span, 1) }
+    }
+
     pub(super) fn rest(&self) -> Option<Span> {
         self.rest
     }
