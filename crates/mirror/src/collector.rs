@@ -303,8 +303,10 @@ impl Collector {
             return Ok(());
         };
         let everybody = self.scheduler.tracked_people().everybody;
+        let (wall, seeks_removals) =
+            (Timestamp(now.as_secs()), self.scheduler.is_context_removal_due(now));
         let reading =
-            spawn_blocking(move || (reader.read(&everybody, Timestamp(now.as_secs())), reader));
+            spawn_blocking(move || (reader.read(&everybody, wall, seeks_removals), reader));
         let (missing, mut reader) = reading.await?;
         if !self.scheduler.search_context(&missing?, now) {
             reader.clear_targets();

@@ -1,18 +1,20 @@
 //! Finds referenced notes and profiles that are not stored yet, and the relays that may have them.
 //!
 //! Only references from the people's events that match the filters are followed, one level deep.
+//! Their authors are not collected, so the requests to remove them are searched for in the same way.
 
 mod references;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use zeolite_proto::{Address, Event, EventId, EventRef, Filter, PubKey, Seq, Timestamp};
+use zeolite_proto::{Address, Event, EventId, EventRef, Filter, Kind, PubKey, Seq, Timestamp};
 use zeolite_store::{ReadError, Scan, ScanState, SliceBudget};
 
 use self::references::{REFERRING_KINDS, references};
 use super::lists::{PROFILE, PersonLists, RELAY_LIST};
 use super::own_events::OwnEvents;
+use crate::machine::address_tag_value;
 use crate::net::READ_SLICE;
 
 /// Maximum pending targets. At 200 bytes each, including hints, they take 40 MB.
@@ -24,6 +26,9 @@ const HINTS_MAX: usize = 3;
 /// Maximum addresses per filter, which matches the cross product of their authors and `d` tags.
 const FILTER_ADDRESSES_MAX: usize = 20;
 
+/// Maximum notes per filter for removal requests. Nearly every relay accepts lists of this length.
+const FILTER_REMOVALS_MAX: usize = 100;
+
 /// Mention kinds whose authors' profiles are fetched. Excludes gift wraps and zap receipts.
 const USER_SIGNED_MENTION_KINDS: [u16; 7] = [1, 6, 7, 16, 1111, 9802, 30_023];
 
@@ -34,6 +39,12 @@ pub(super) enum ContextTarget {
     Addressable(Address),
     /// A profile. The relay list is fetched with it, to locate the author's notes.
     Profile(PubKey),
+    /// The requests that remove a stored note. The event address is given if it can be sent.
+    Removals {
+        author: PubKey,
+        id: EventId,
+        address: Option<String>,
+    },
 }
 
 /// Hints about which relays may have a referenced event.
@@ -70,14 +81,19 @@ impl ContextReader {
         self.wanted.clear();
     }
 
-    /// Scans new events for references, and returns all targets that are still missing. Blocks.
+    /// Scans new events for references, and returns all targets that are still missing. With
+    /// `seeks_removals`, those include the removal requests for all stored ones. Blocks.
     pub(super) fn read(
         &mut self,
         everybody: &[PubKey],
         now: Timestamp,
+        seeks_removals: bool,
     ) -> Result<Vec<MissingTarget>, ReadError> {
+        if seeks_removals {
+            self.people.clear();
+        }
         self.read_new_events(everybody, now)?;
-        self.drop_stored()?;
+        self.drop_stored(seeks_removals)?;
         self.missing_targets()
     }
 
@@ -155,12 +171,19 @@ impl ContextReader {
     }
 
     /// Drops targets that are already stored, and adds their authors' missing profiles.
-    fn drop_stored(&mut self) -> Result<(), ReadError> {
+    fn drop_stored(&mut self, seeks_removals: bool) -> Result<(), ReadError> {
         for (target, location) in std::mem::take(&mut self.wanted) {
-            if matches!(target, ContextTarget::Profile(_)) {
+            if matches!(target, ContextTarget::Profile(_) | ContextTarget::Removals { .. }) {
                 self.add_target(target, location);
-            } else if let Some(author) = self.stored_author(&target)? {
+            } else if let Some(event) = self.stored_event(&target)? {
+                let (author, id) = (event.pubkey(), event.id());
                 self.add_profile_target(author, &location);
+                if seeks_removals && !self.people.contains(&author) {
+                    let address = event.view().address().filter(|it| !it.kind.is_confidential());
+                    let address = address.as_ref().and_then(address_tag_value);
+                    let location = LocationHints { authors: vec![author], ..location };
+                    self.add_target(ContextTarget::Removals { author, id, address }, location);
+                }
             } else {
                 location
                     .authors
@@ -177,8 +200,10 @@ impl ContextReader {
         })
     }
 
-    fn stored_author(&self, target: &ContextTarget) -> Result<Option<PubKey>, ReadError> {
-        self.own.find_map(&filters(std::slice::from_ref(target)), |event| Some(event.pubkey()))
+    fn stored_event(&self, target: &ContextTarget) -> Result<Option<Event>, ReadError> {
+        self.own.find_map(&filters(std::slice::from_ref(target)), |event| {
+            Some(Event::from_stored(event))
+        })
     }
 
     fn missing_targets(&self) -> Result<Vec<MissingTarget>, ReadError> {
@@ -231,11 +256,15 @@ pub(super) fn filters(targets: &[ContextTarget]) -> Vec<Filter> {
     let mut ids = Vec::new();
     let mut profiles = Vec::new();
     let mut addresses = Vec::new();
+    let mut removable = Vec::new();
     for target in targets {
         match target {
             ContextTarget::Note(id) => ids.push(id),
             ContextTarget::Profile(author) => profiles.push(author),
             ContextTarget::Addressable(address) => addresses.push(address),
+            ContextTarget::Removals { author, id, address } => {
+                removable.push((author, id, address))
+            }
         }
     }
     let mut filters =
@@ -248,6 +277,14 @@ pub(super) fn filters(targets: &[ContextTarget]) -> Vec<Filter> {
                 Filter::new().kinds([batch[0].kind.0]).authors(authors).tag('d', identifiers),
             );
         }
+    }
+    for batch in removable.chunks(FILTER_REMOVALS_MAX) {
+        let requests = |kind: Kind| {
+            Filter::new().kinds([kind.0]).authors(batch.iter().map(|(author, ..)| *author))
+        };
+        let addresses = batch.iter().filter_map(|(.., address)| address.as_ref());
+        filters.push(requests(Kind::DELETION).tag('e', batch.iter().map(|(_, id, _)| id)));
+        filters.extend([requests(Kind::DELETION).tag('a', addresses), requests(Kind::VANISH)]);
     }
     filters.retain(|filter| !filter.matches_nothing());
     filters

@@ -113,6 +113,9 @@ pub(super) struct CollectorState {
     /// The store's revision during those reads.
     #[serde(default)]
     store_revision: String,
+    /// When the last search for the removals of context ended, in Unix seconds.
+    #[serde(default)]
+    pub context_checked_at: u64,
 }
 
 impl Default for CollectorState {
@@ -122,6 +125,7 @@ impl Default for CollectorState {
             relays: BTreeMap::new(),
             former_read_at: BTreeMap::new(),
             store_revision: String::new(),
+            context_checked_at: 0,
         }
     }
 }
@@ -144,6 +148,7 @@ impl CollectorState {
     /// Clears all backoffs and completed former relays, so that every relay is contacted again.
     pub(super) fn reset_relay_history(&mut self) {
         self.former_read_at.clear();
+        self.context_checked_at = 0;
         self.relays.values_mut().for_each(|relay| relay.failure = None);
     }
 

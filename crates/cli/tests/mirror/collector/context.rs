@@ -77,3 +77,31 @@ fn live_collector_fetches_the_parent_of_a_new_reply() {
     home.add_events([&people.event(ALICE, 1, json!([["e", id_of(&parent), hinted.url, "root"]]))]);
     collector.await_events(&[parent]);
 }
+
+#[test]
+fn context_that_its_author_removes_is_removed_by_a_full_run() {
+    let mut people = People::new();
+    let [kept, deleted, vanished] = [BOB, BOB, STRANGER].map(|author| people.note(author));
+    let hinted = Upstream::with_events(&[kept.clone(), deleted.clone(), vanished.clone()]);
+    let home = Upstream::start();
+    home.add_events([&people.relay_list(ALICE, &[&home])]);
+    for parent in [&kept, &deleted, &vanished] {
+        home.add_events([&people.event(ALICE, 1, json!([["e", id_of(parent), hinted.url]]))]);
+    }
+    let (collector, flags) =
+        (Collector::new(), format!("{} --context", people.alice_flags(&home.url)));
+    collector.collect(&flags);
+    assert_eq!(collector.has([&kept, &deleted, &vanished]), [true; 3]);
+    collector.collect(&flags);
+    assert!(!hinted.seen().requests.contains("#e"), "a repeat does not search");
+
+    let forged = people.event(3, 5, json!([["e", id_of(&kept)]]));
+    let deletion = people.event(BOB, 5, json!([["e", id_of(&deleted)]]));
+    hinted.add_events([
+        &forged,
+        &deletion,
+        &people.event(STRANGER, 62, json!([["relay", "ALL_RELAYS"]])),
+    ]);
+    collector.collect(&format!("{flags} --full"));
+    assert_eq!(collector.has([&kept, &deleted, &vanished, &forged]), [true, false, false, false]);
+}

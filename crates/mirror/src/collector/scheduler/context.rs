@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::Scheduler;
 use super::replan::SchedulerView;
-use crate::collector::context::MissingTarget;
+use crate::collector::context::{ContextTarget, MissingTarget};
 use crate::collector::filter_builder::Wants;
 use crate::collector::job::{Job, Task};
 use crate::collector::planner::{ContextRoutes, QueriedRelays, route_context};
@@ -15,11 +15,15 @@ use crate::collector::planner::{ContextRoutes, QueriedRelays, route_context};
 /// The interval between searches in a continuous run.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often a search also looks for the requests that remove the context that is already stored.
+const REMOVAL_SEARCH_INTERVAL_S: u64 = 7 * 24 * 3600;
+
 #[derive(Debug, Default)]
 pub(super) struct ContextSearch {
     /// The relays queried in the current round.
     pub routes: ContextRoutes,
     queried: QueriedRelays,
+    seeks_removals: bool,
     /// When the latest search ended. `None` while a search is pending or running.
     pub ended_at: Option<Duration>,
     pub stored: u64,
@@ -39,12 +43,20 @@ impl Scheduler {
             && !self.has_pending(|task| task.is_collection() || task == Task::Context, now)
     }
 
+    /// Whether the next round begins a search that must include removal requests.
+    pub(in crate::collector) fn is_context_removal_due(&self, now: Duration) -> bool {
+        self.context.routes.is_empty()
+            && self.saved_state.context_checked_at.abs_diff(now.as_secs())
+                >= REMOVAL_SEARCH_INTERVAL_S
+    }
+
     /// Starts the next search round. Returns false if no relay is left to query.
     pub(in crate::collector) fn search_context(
         &mut self,
         missing: &[MissingTarget],
         now: Duration,
     ) -> bool {
+        self.context.seeks_removals |= self.is_context_removal_due(now);
         let mut queried = std::mem::take(&mut self.context.queried);
         for upstream in self.upstreams.values_mut() {
             queried.add_planned(&upstream.route.address);
@@ -66,9 +78,15 @@ impl Scheduler {
             self.context.queried = queried;
             self.context.ended_at = None;
         } else {
-            let notes = missing.iter().filter(|missing| missing.target.profile().is_none());
+            let notes = missing.iter().filter(|missing| {
+                matches!(missing.target, ContextTarget::Note(_) | ContextTarget::Addressable(_))
+            });
             self.context.missing_notes += notes.count() as u64;
             self.context.ended_at = Some(now);
+            if std::mem::take(&mut self.context.seeks_removals) {
+                self.saved_state.context_checked_at = now.as_secs();
+                self.has_unsaved_state = true;
+            }
         }
         has_round
     }
