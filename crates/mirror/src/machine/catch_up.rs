@@ -281,7 +281,13 @@ impl CatchUp {
     /// Makes as much progress as possible. Returns true exactly once, when the catch-up ends.
     pub(super) fn pump(&mut self, ctx: &mut Context<'_>) -> bool {
         loop {
+            // A collector uploads nothing, so it compares meanwhile. Later stages need the pagination.
+            let is_for_people = ctx.strategy.subject == SyncSubject::People;
+            let is_searching =
+                is_for_people && self.removals.is_in_pass() && !self.removals.pump(ctx);
             let next = match &mut self.stage {
+                Stage::Removals if is_for_people => Some(self.start_comparing(ctx)),
+                Stage::Paginating(_) | Stage::VerifyUploads if is_searching => None,
                 Stage::Idle => {
                     self.removals.pump(ctx);
                     None

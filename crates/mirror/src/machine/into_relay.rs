@@ -216,7 +216,7 @@ impl DestinationRelay {
             Effect::QueryLocal { id, filter, .. } => {
                 // Any list that is still pending belongs to a cancelled catch-up.
                 self.lists.clear();
-                self.query = Some((id, Query::start(filter, &mut self.peer)));
+                self.query = Some((id, Query::start(vec![filter], &mut self.peer)));
             }
             Effect::Reconcile { id, step } => self.reconcile(id, step),
             Effect::EndReconcile => {

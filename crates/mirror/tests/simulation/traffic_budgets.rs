@@ -222,3 +222,45 @@ fn welcome_notice_before_an_empty_page_does_not_split_filters_further() {
         assert!(simulator.upstream.requested.len() < 100, "{}", simulator.upstream.requested.len());
     });
 }
+
+/// The round trips of a repeat with these filters. The upstream also has other people's requests.
+fn round_trips_of_a_repeat(filters: Vec<Filter>, behaviour: Behaviour, is_collector: bool) -> u64 {
+    let mut factory = Factory::unsigned(11);
+    let (alice, stranger) = (factory.pubkey(0), "ab".repeat(32));
+    let mut events = history(60, 10, &[1]);
+    for (kind, tag) in [(1, ["p", &alice]), (5, ["e", &stranger]), (62, ["relay", "ALL_RELAYS"])] {
+        let author = 10 + usize::from(kind);
+        events.push(parse(&factory.draft(author).kind(kind).at(START_TIME - 50).tag(&tag).build()));
+    }
+    let (settings, rng) = (Settings { filters, ..once() }, &mut TestRng::seed_from_u64(1));
+    let mut simulator = mirror(settings.clone(), behaviour, &events, rng);
+    if is_collector {
+        simulator.make_machine = Machine::visiting;
+    }
+    simulator.latency = SECOND;
+    let mut round_trips = 0;
+    for _ in 0..3 {
+        simulator.restart(settings.clone(), SECOND);
+        let start = simulator.now();
+        assert_eq!(simulator.end(), End::Converged);
+        round_trips = (simulator.now() - start).as_secs();
+    }
+    round_trips
+}
+
+#[test]
+fn search_for_removals_shares_the_round_trips_of_a_repeat() {
+    let [plain, with_requests] = [&[1][..], &[1, 5, 62]].map(|kinds| {
+        let filter = Filter::new().kinds(kinds.iter().copied());
+        round_trips_of_a_repeat(vec![filter], Behaviour::without_negentropy(), false)
+    });
+    assert!(with_requests <= plain, "{with_requests} and {plain} without NIP-77");
+
+    let [alice, bob] = [0, 1].map(|at| history(2, 1, &[1])[at].pubkey());
+    let mentions = Filter::new().kinds([1]).tag('p', [alice]);
+    let [plain, with_mentions] = [Filter::new().authors([bob]), mentions].map(|second| {
+        let filters = vec![Filter::new().authors([alice]), second];
+        round_trips_of_a_repeat(filters, Profile::Strfry111.behaviour(), true)
+    });
+    assert!(with_mentions <= plain, "{with_mentions} and {plain} in a collector");
+}

@@ -23,9 +23,10 @@ const DEEP_SEARCH_CHUNKS_MAX: usize = 4;
 /// Maximum age of a gap that counts as recent. Audits will rescan it, as they cover three days.
 const RECENT_GAP_S: u64 = 24 * 3600;
 
-/// How many of the newest removal requests of each kind are reread. Requests to vanish are rare, so
-/// one page usually holds them all.
-const NEWEST_REQUESTS: [(Kind, usize); 2] = [(Kind::VANISH, 500), (Kind::DELETION, 32)];
+/// How many of the newest removal requests are reread. Requests to vanish are rare, so one page
+/// usually holds them all.
+const NEWEST_DELETIONS: usize = 32;
+const NEWEST_VANISH_REQUESTS: usize = 500;
 
 /// Consecutive rejected windows after which the remaining ones are skipped.
 const REFUSALS_MAX: u32 = 20;
@@ -134,8 +135,13 @@ impl Paginating {
                 Pass::Whole(role) => self.read_unsynced(role, ctx),
                 Pass::Rescan(tier) => self.rescan(tier, ctx),
             }
-            if pass == Pass::Rescan(RescanTier::Newest) {
-                self.rescan_requests(ctx);
+            // Each kind shares the round trips of one pass.
+            if pass == Pass::Whole(Role::Main) {
+                self.rescan_requests(Kind::VANISH, NEWEST_VANISH_REQUESTS, ctx);
+            } else if pass == Pass::Rescan(RescanTier::Newest)
+                && !ctx.peer.known().quirks().ignores_limit
+            {
+                self.rescan_requests(Kind::DELETION, NEWEST_DELETIONS, ctx);
             }
         }
         false
@@ -190,28 +196,25 @@ impl Paginating {
         }
     }
 
-    /// Rereads the removal requests apart from the other events, among which a backdated one would
-    /// hide for weeks. Between audits, only as many as fit in the round trip of the other rescans.
-    fn rescan_requests(&mut self, ctx: &mut Context<'_>) {
-        let mut windows = merge_windows_by_chunk(&self.windows);
+    /// Rereads the removal requests of one kind apart from the other events, among which a backdated
+    /// one would hide for weeks. Between audits, this covers only the first few chunks.
+    fn rescan_requests(&mut self, kind: Kind, limit: usize, ctx: &mut Context<'_>) {
         // The requests that a filter with tags or ids misses are left to the removal pass.
-        windows.retain(|Window { chunk, .. }| {
+        let has_requests = |Window { chunk, .. }: &Window| {
             self.newest.contains_key(&chunk.key)
+                && admits(&chunk.filter, kind)
                 && chunk.filter.tags.is_empty()
                 && chunk.filter.ids.is_none()
-        });
-        for (kind, limit) in NEWEST_REQUESTS {
-            for window in windows.iter().filter(|window| admits(&window.chunk.filter, kind)) {
-                let is_full = self.audit_s.is_none() && self.rescans.len() >= PAGES_IN_FLIGHT_MAX;
-                let is_unbounded =
-                    kind == Kind::DELETION && ctx.peer.known().quirks().ignores_limit;
-                let requests = Window::new(&window.filter().kinds([kind.0]), Role::EarlyDeletions);
-                if let Some(requests) = requests.filter(|_| !is_full && !is_unbounded)
-                    && let Entry::Vacant(entry) = self.rescans.entry(requests.chunk.key)
-                {
-                    entry.insert((requests.span, requests.span, limit));
-                    ctx.peer.paging.rescan_one_page(requests, limit);
-                }
+        };
+        let chunks_max = if self.audit_s.is_some() { usize::MAX } else { PAGES_IN_FLIGHT_MAX / 2 };
+        let windows = merge_windows_by_chunk(&self.windows).into_iter().filter(has_requests);
+        for window in windows.take(chunks_max) {
+            if let Some(requests) =
+                Window::new(&window.filter().kinds([kind.0]), Role::EarlyDeletions)
+                && let Entry::Vacant(entry) = self.rescans.entry(requests.chunk.key)
+            {
+                entry.insert((requests.span, requests.span, limit));
+                ctx.peer.paging.rescan_one_page(requests, limit);
             }
         }
     }

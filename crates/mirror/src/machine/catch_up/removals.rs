@@ -7,9 +7,10 @@
 //!   a search for requests of any date ---------+    on the receiving side
 //! ```
 //!
-//! A pass precedes the other transfers of each catch-up, and live requests are handled between
-//! catch-ups. The search finds requests that arrived long after their `created_at`. It covers only the
-//! newest events, except in a *thorough* pass, which is made weekly and whenever there is no sync state.
+//! A pass precedes the other transfers of each catch-up, or runs alongside a collector's comparison.
+//! Live requests are handled between catch-ups. The search finds requests that arrived long after their
+//! `created_at`. It covers only the newest events, except in a *thorough* pass, which is made weekly and
+//! whenever there is no sync state.
 //!
 //! A relay hides private events, so a lookup there does not find them. A request is therefore also sent
 //! if its author owns a private event that the mirror has sent, unless it names only public kinds.
@@ -88,6 +89,10 @@ pub(in crate::machine) struct Removals {
     /// A stack, so that the results of one query are dealt with before more are read.
     tasks: Vec<Task>,
     running: Option<(Task, Running)>,
+    /// Further tasks that share the running query, to save round trips.
+    sharing: Vec<Task>,
+    /// A shared query has failed in this pass, so each task gets its own.
+    is_sharing_off: bool,
 }
 
 impl Removals {
@@ -113,6 +118,10 @@ impl Removals {
             && self.batch.is_empty()
             && self.tasks.is_empty()
             && self.running.is_none()
+    }
+
+    pub(super) fn is_in_pass(&self) -> bool {
+        self.pass.is_some()
     }
 
     /// Whether another batch of live requests fits in the queue.
@@ -168,6 +177,8 @@ impl Removals {
         self.barrier = None;
         self.tasks.clear();
         self.running = None;
+        self.sharing.clear();
+        self.is_sharing_off = false;
     }
 
     pub(super) fn begin_pass(&mut self, ctx: &Context<'_>) {
@@ -231,11 +242,7 @@ impl Removals {
                 matches!(running, Running::Upstream(_)) && ctx.peer.paging.is_idle()
             };
             if let Some((task, Running::Upstream(query))) = self.running.take_if(has_ended) {
-                let (events, error) = query.finish();
-                if error.is_none() || !events.is_empty() {
-                    self.on_result(task.clone(), Ok(events), ctx);
-                }
-                error.into_iter().for_each(|error| self.on_result(task.clone(), Err(error), ctx));
+                self.on_query_end(task, *query, ctx);
             }
             if self.running.is_some() {
                 return false;
@@ -246,11 +253,22 @@ impl Removals {
             if !self.batch.is_empty() && !self.has_targets_settled(ctx) {
                 return false;
             }
-            match self.tasks.pop() {
+            match self.next_task() {
                 Some(task) => self.start(task, ctx),
                 None => return self.end_pass(ctx),
             }
         }
+    }
+
+    /// Samples of the copy go before the requests, so that all that they lead to can share a query.
+    fn next_task(&mut self) -> Option<Task> {
+        let is_urgent = |it: &Task| match it.purpose {
+            QueryPurpose::Targets => true,
+            QueryPurpose::Copy => it.filter.limit.is_some(),
+            QueryPurpose::Requests => false,
+        };
+        let at = self.tasks.iter().rposition(is_urgent).or(self.tasks.len().checked_sub(1))?;
+        Some(self.tasks.remove(at))
     }
 
     /// Drops the requests that turned out to remove nothing, and plans the lookups for the next ones.
@@ -308,7 +326,14 @@ impl Removals {
     fn start(&mut self, task: Task, ctx: &mut Context<'_>) {
         let filter = task.filter.clone();
         let running = if self.is_at_upstream(&task) {
-            Running::Upstream(Box::new(Query::start(filter, ctx.peer)))
+            if task.purpose == QueryPurpose::Requests && !self.is_sharing_off {
+                let can_share = |it: &mut Task| {
+                    it.purpose == task.purpose && self.scopes[it.scope].direction == Direction::Down
+                };
+                self.sharing = self.tasks.extract_if(.., can_share).collect();
+            }
+            let filters = self.sharing.iter().map(|it| it.filter.clone()).chain([filter]);
+            Running::Upstream(Box::new(Query::start(filters.collect(), ctx.peer)))
         } else {
             ctx.last_comparison.0 += 1;
             let id = *ctx.last_comparison;
@@ -339,6 +364,25 @@ impl Removals {
             |(_, it): &mut (Task, Running)| matches!(it, Running::Local(own) if *own == id);
         if let Some((task, _)) = self.running.take_if(is_awaited) {
             self.on_result(task, result, ctx);
+        }
+    }
+
+    fn on_query_end(&mut self, task: Task, query: Query, ctx: &mut Context<'_>) {
+        let (mut events, error) = query.finish();
+        let mut tasks = std::mem::take(&mut self.sharing);
+        tasks.push(task);
+        if error.is_some() && tasks.len() > 1 {
+            self.is_sharing_off = true;
+            return self.tasks.append(&mut tasks);
+        }
+        for task in tasks {
+            let own = Vec::from_iter(events.extract_if(.., |it| task.filter.matches(it.view())));
+            if error.is_none() || !own.is_empty() {
+                self.on_result(task.clone(), Ok(own), ctx);
+            }
+            if let Some(error) = error.clone() {
+                self.on_result(task, Err(error), ctx);
+            }
         }
     }
 

@@ -18,12 +18,12 @@ use crate::settings::{Direction, Settings};
 
 /// Setup methods, to be called before the first input.
 impl Machine {
-    /// Creates a machine that behaves like a collector's sync session, for simulation tests. If all
+    /// Creates a machine that behaves like a collector's sync session, for simulation tests. If any
     /// filters have `authors`, those are treated as the collector's people.
     pub fn visiting(settings: Settings, seed: u32) -> Self {
         let stored = settings.all_filters().to_vec();
         let mut machine = Self::new(settings, seed);
-        if stored.iter().all(|filter| filter.authors.is_some()) {
+        if stored.iter().any(|filter| filter.authors.is_some()) {
             machine.use_collector_strategy(SyncSubject::People, true, false);
             machine.set_filters(&Selection {
                 live: stored.clone(),

@@ -78,7 +78,7 @@ impl Machine {
         }
         if let Some(filter) = self.live_downloads.unread.pop() {
             self.live_downloads.reading =
-                Some((filter.clone(), Query::start(filter, &mut self.peer)));
+                Some((filter.clone(), Query::start(vec![filter], &mut self.peer)));
         }
     }
 

@@ -119,6 +119,12 @@ impl Paging {
         self.readers.push_back(Reader { window, method, in_flight: None });
     }
 
+    /// Like [`Self::rescan`] without a budget, for a window of removal requests.
+    pub(in crate::machine) fn read_requests(&mut self, window: Window) {
+        let method = Method::Rescan(Rescanner::of_requests(window.span));
+        self.readers.push_back(Reader { window, method, in_flight: None });
+    }
+
     pub(in crate::machine) fn is_idle(&self) -> bool {
         self.readers.is_empty() && self.events.is_empty()
     }

@@ -1,4 +1,4 @@
-//! Collects the events that match a filter in memory, without mirroring them.
+//! Collects the events that match some filters in memory, without mirroring them.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ const REJECTED_CHUNKS_MAX: usize = 8;
 /// A query in flight. It needs the peer's pagination for itself.
 #[derive(Debug)]
 pub(in crate::machine) struct Query {
-    filter: Filter,
+    filters: Vec<Filter>,
     events: HashMap<EventId, Event>,
     bytes: usize,
     error: Option<ReconcileError>,
@@ -24,20 +24,24 @@ pub(in crate::machine) struct Query {
 }
 
 impl Query {
-    /// A filter with a `limit` yields about that many events for each of its chunks.
-    pub(in crate::machine) fn start(filter: Filter, peer: &mut Peer) -> Self {
+    /// A filter with a `limit` yields one page of that size for each of its chunks.
+    pub(in crate::machine) fn start(filters: Vec<Filter>, peer: &mut Peer) -> Self {
         let query =
-            Self { filter, events: HashMap::new(), bytes: 0, error: None, rejected_chunks: 0 };
+            Self { filters, events: HashMap::new(), bytes: 0, error: None, rejected_chunks: 0 };
         query.request(peer);
         query
     }
 
     fn request(&self, peer: &mut Peer) {
         peer.stop_paging();
-        let budget = self.filter.limit.map_or(usize::MAX, |limit| limit as usize);
-        for chunk in peer.known().lists().split(&self.filter) {
+        let lists = peer.known().lists();
+        for chunk in self.filters.iter().flat_map(|filter| lists.split(filter)) {
             if let Some(window) = Window::new(&chunk, Role::Main).filter(|_| !is_rare(&chunk)) {
-                peer.paging.rescan(window, budget);
+                match chunk.limit {
+                    Some(limit) => peer.paging.rescan_one_page(window, limit as usize),
+                    None if is_for_requests(&chunk) => peer.paging.read_requests(window),
+                    None => peer.paging.rescan(window, usize::MAX),
+                }
             }
         }
     }
@@ -53,7 +57,7 @@ impl Query {
                     self.fail(ReconcileError::too_many_matches(), peer);
                 }
             }
-            PageEvent::Crowded(second) if self.filter.limit.is_none() => {
+            PageEvent::Crowded(second) if self.filters.iter().any(|it| it.limit.is_none()) => {
                 peer.paging.read(second, PagerOptions::default());
             }
             PageEvent::Unread(window, _) => {
@@ -69,7 +73,7 @@ impl Query {
         let chunk = &window.chunk.filter;
         let needs_kinds = chunk.kinds.is_none() && refused.may_be_about_kinds();
         if (refused.kind == Refusal::LongList || needs_kinds)
-            && peer.known_mut().narrow(std::slice::from_ref(&self.filter), chunk, &refused)
+            && peer.known_mut().narrow(&self.filters, chunk, &refused)
         {
             return self.request(peer);
         }
