@@ -47,8 +47,8 @@ reason. They are saved as one change, up to the first entry that is rejected. Pu
 text that contains spaces.
 
 With - in place of the entries, they read a list from standard input, and change nothing unless
-all of it is valid. It may be one entry per line with # comments, a JSON array, or the output of a
-list method, whose reasons take precedence over yours.
+all of it is valid. It may be one entry per line with # comments, CSV with the entries in its first
+column, a JSON array, or the output of a list method. Its reasons take precedence over yours.
 
 SINCE and UNTIL are dates, or ages such as 2h or 30min, and refer to when an event arrived.
 deleteeventsfrom keeps members' events and established profiles and lists; preview it with

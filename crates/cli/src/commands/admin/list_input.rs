@@ -1,13 +1,18 @@
 //! Parses the list of `admin METHOD -`.
 //!
-//! Entries are separated by white space or commas, and `#` starts a comment. An entry is a word, a
-//! JSON string, or an object as the `list…` methods print it. Brackets may enclose entries, so a JSON
-//! array is a list too. Outside brackets, other text after an entry on its line is its reason.
+//! Entries are separated by white space, commas or semicolons. `#` starts a comment, and so does `;` at
+//! the start of a line. An entry is a word, a JSON string, or an object as the `list…` methods print it.
+//! Brackets may enclose entries, so a JSON array is a list too. Outside brackets, other text after an
+//! entry on its line is its reason. The first line may be a CSV header.
+
+mod table;
 
 use std::collections::HashSet;
 
 use serde_json::{Value, json};
 use zeolite_policy::{Moderation, check_params, encode_params, entry_field, manage, may_be_entry};
+
+use self::table::{Rows, is_count_or_date, is_header};
 
 /// Bounds the memory of a list of short entries, such as IP addresses.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -52,7 +57,12 @@ pub(super) fn parse(method: &str, text: &str, rest: &[String]) -> Result<Vec<Ent
 }
 
 fn is_separator(c: char) -> bool {
-    c.is_whitespace() || ",#[]".contains(c)
+    c.is_whitespace() || ",;#[]".contains(c)
+}
+
+/// Whether `c` separates the fields of a line.
+fn is_gap(c: char) -> bool {
+    c != '\n' && (c.is_whitespace() || ",;".contains(c))
 }
 
 /// Passes each entry to `visit`, with its line number and the reason that follows it.
@@ -63,11 +73,19 @@ fn split(
 ) -> Result<(), String> {
     let (mut rest, mut line) = (text, 1);
     let (mut depth, mut outer_bracket_line) = (0_usize, 0);
+    let mut rows = Rows::new(method);
+    let (mut is_line_start, mut is_list_start) = (true, true);
     while let Some(first) = rest.chars().next() {
         let mut length = first.len_utf8();
         let mut entry = None;
+        let line_length = || rest.find('\n').unwrap_or(rest.len());
+        let is_comment = first == '#' || (first == ';' && is_line_start);
         match first {
-            '#' => length = rest.find('\n').unwrap_or(rest.len()),
+            _ if is_comment => length = line_length(),
+            _ if is_list_start && !first.is_whitespace() && is_header(method, rest) => {
+                rows.add_header(line);
+                length = line_length();
+            }
             '[' => {
                 if depth == 0 {
                     outer_bracket_line = line;
@@ -91,12 +109,18 @@ fn split(
             }
         }
         if let Some(entry) = entry {
-            let after = if depth == 0 && entry.is_string() { &rest[length..] } else { "" };
+            let is_in_row = depth == 0 && entry.is_string();
+            let after = if is_in_row { &rest[length..] } else { "" };
             let reason =
                 reason_in(method, after).map_err(|why| format!("line {line} is wrong: {why}"))?;
             length += reason.map_or(0, str::len);
-            visit(line, &entry, reason.map(trim_reason))?;
+            visit(line, &entry, reason.and_then(|text| trim_reason(method, text)))?;
+            if is_in_row {
+                rows.add_entry(line, after, reason.is_some())?;
+            }
         }
+        is_line_start = first == '\n' || (is_line_start && first.is_whitespace());
+        is_list_start &= is_comment || first.is_whitespace();
         line += rest[..length].matches('\n').count();
         rest = &rest[length..];
     }
@@ -110,8 +134,11 @@ fn split(
 
 /// Returns the start of `after` up to the end of its line or a comment, if that is an entry's reason.
 fn reason_in<'a>(method: &str, after: &'a str) -> Result<Option<&'a str>, &'static str> {
-    let is_entry = |word: &str| may_be_entry(method, word.trim_matches('"'));
-    let start = after.trim_start_matches(|c: char| c != '\n' && (c.is_whitespace() || c == ','));
+    let is_entry = |word: &str| {
+        let word = word.trim_matches('"');
+        may_be_entry(method, word) && !is_count_or_date(method, word)
+    };
+    let start = after.trim_start_matches(is_gap);
     let first_word = start.split(is_separator).next().unwrap_or_default();
     if first_word.is_empty() || first_word.starts_with('{') || is_entry(first_word) {
         return Ok(None);
@@ -127,8 +154,11 @@ fn reason_in<'a>(method: &str, after: &'a str) -> Result<Option<&'a str>, &'stat
     Ok(Some(text))
 }
 
-fn trim_reason(text: &str) -> &str {
-    text.trim_matches(|c: char| c.is_whitespace() || c == ',' || c == '"')
+/// `None` if the text is only counts and dates, which are no reason.
+fn trim_reason<'a>(method: &str, text: &'a str) -> Option<&'a str> {
+    let is_padding = |c: char| is_gap(c) || c == '"';
+    let is_telling = |word: &str| !word.is_empty() && !is_count_or_date(method, word);
+    text.split(is_padding).any(is_telling).then(|| text.trim_matches(is_padding))
 }
 
 fn encode(method: &str, value: &Value, rest: &[String]) -> Result<Vec<Value>, String> {
@@ -214,8 +244,56 @@ mod tests {
     }
 
     #[test]
+    fn table_gives_its_first_column_unless_a_row_has_a_second_key() {
+        for_seeds(300, |rng| {
+            let gap = [",", ";", "\t", ", ", " ; ", " "][rng.random_range(0..6)];
+            let quote = if rng.random() { "\"" } else { "" };
+            let row = |cells: &[&str]| {
+                Vec::from_iter(cells.iter().map(|cell| format!("{quote}{cell}{quote}"))).join(gap)
+            };
+            let keys = [(); 3].map(|()| PubKey(rng.random()));
+            let mut lines = keys.map(|key| row(&[&key.to_npub(), "spam"])).to_vec();
+            if rng.random() {
+                let name = ["pubkey", "Public Key", "npub", "spammer_hex"][rng.random_range(0..4)];
+                lines.insert(0, row(&[name, "reason"]));
+            }
+            let end = if rng.random() { "\r\n" } else { "\n" };
+            let entries = parse("banpubkey", &lines.join(end), &[]).unwrap();
+            let params = Vec::from_iter(entries.into_iter().map(|entry| entry.params));
+            assert_eq!(json!(params), json!(keys.map(|key| json!([key, "spam"]))));
+
+            let at = rng.random_range(lines.len() - 3..lines.len());
+            let cells = [&*keys[0].to_string(), &PubKey(rng.random()).to_npub(), "spam"];
+            lines[at] = row(&cells[..rng.random_range(2..=3)]);
+            let error = parse("banpubkey", &lines.join(end), &[]).unwrap_err();
+            assert!(error.starts_with(&format!("line {} is ambiguous", at + 1)), "{error}");
+        });
+    }
+
+    #[test]
+    fn count_or_date_after_an_ip_address_is_no_entry_and_no_reason() {
+        for (rest, reason) in [
+            ("\t8", "all"),
+            (",\"12\"", "all"),
+            (";2027-01-09", "all"),
+            (" 2027-01-09T10:00:00Z", "all"),
+            (",09.01.2027 10:00:00,3", "all"),
+            (" 1/9/2027", "all"),
+            (" 8 floods", "8 floods"),
+            (" ; SBL1", "SBL1"),
+        ] {
+            let text = format!("; a list\nip,count\n192.0.2.1{rest}\n2001:db8::/64{rest}\n");
+            let entries = parse("blockip", &text, &["all".into()]).expect(rest);
+            let reasons = Vec::from_iter(entries.iter().map(|entry| &entry.params[1]));
+            assert_eq!(json!(reasons), json!([reason, reason]), "{rest}");
+        }
+    }
+
+    #[test]
     fn arbitrary_text_never_panics() {
-        let pieces = ["[", "]", "{", "}", "\"", "#", "\n", ",", " ", "7", "é", "\\", ":", "\u{a0}"];
+        let pieces = [
+            ";", "id", "[", "]", "{", "}", "\"", "#", "\n", ",", " ", "7", "é", "\\", ":", "\u{a0}",
+        ];
         for_seeds(2_000, |rng| {
             let text: String = (0..8).map(|_| pieces[rng.random_range(0..pieces.len())]).collect();
             let entries = parse("disallowkind", &text, &[]).unwrap_or_default();
@@ -237,6 +315,16 @@ mod tests {
             ("banpubkey", format!("[\"{id}\", \"spam\"]"), Err("line 1 is wrong")),
             ("disallowkind", "4 spam".to_owned(), Err("line 1 is wrong")),
             ("banpubkey", format!("[\n\"{id}\","), Err("never closed")),
+            ("banpubkey", format!("{id},{}", "cd".repeat(32)), Ok(2)),
+            ("banpubkey", format!("{id},{},spam", "cd".repeat(32)), Err("ambiguous")),
+            ("banpubkey", format!("key,by\n{id},{}", "cd".repeat(32)), Err("line 2 is ambiguous")),
+            ("banpubkey", format!(";{id}\n{}", "cd".repeat(32)), Ok(1)),
+            ("banpubkey", format!("user@example.com,spam\n{id}"), Err("line 1 is wrong")),
+            ("banpubkey", format!("key {id}\n{id}"), Err("line 1 is wrong")),
+            ("banpubkey", format!("{id}\npubkey,reason\n{id}"), Err("line 2 is wrong")),
+            ("blockip", "192.0.2.1,192.0.2.2\n192.0.2.3,192.0.2.2".to_owned(), Err("ambiguous")),
+            ("blockip", "192.0.2.1 192.0.2".to_owned(), Err("line 1 is wrong")),
+            ("disallowkind", "kind\n4;5\n6,7".to_owned(), Ok(4)),
             ("banpubkey", "# nothing".to_owned(), Err("no entries")),
         ] {
             match (parse(method, &text, &[]), expected) {

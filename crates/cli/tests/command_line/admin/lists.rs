@@ -109,6 +109,19 @@ fn list_on_standard_input_is_applied_whole_or_not_at_all() {
 }
 
 #[test]
+fn csv_is_applied_unless_it_also_names_a_reporter() {
+    let dir = test_dir();
+    let _relay = dir.serve("db");
+    let ban = |csv: String| dir.run_with("admin --db db banpubkey -", csv.as_bytes());
+    let ran = ban(format!("{},{},ads\n", key(0), key(1)));
+    assert!(ran.code == 1 && ran.stderr.contains("line 1 is ambiguous"), "{ran:?}");
+    assert_eq!(banned(&dir, "db").len(), 0);
+    let ran = ban(format!("\u{feff}pubkey;reason\r\n{};ads\r\n", key(0)));
+    assert_eq!(ran.code, 0, "{ran:?}");
+    assert_eq!(banned(&dir, "db"), [serde_json::json!({"pubkey": key(0), "reason": "ads"})]);
+}
+
+#[test]
 fn own_listing_is_applied_with_its_reasons() {
     let dir = test_dir();
     let _from = dir.serve("from");
