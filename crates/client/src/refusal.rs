@@ -267,8 +267,9 @@ pub(crate) fn is_subscription_limit_error(text: &str) -> bool {
 }
 
 /// Suffixes of the messages with which relays reject an event that its author has deleted.
-const DELETED_SUFFIXES: [&str; 4] = [
+const DELETED_SUFFIXES: [&str; 5] = [
     "deleted by its author",
+    "gift wrap is not newer than their request",
     "user requested deletion",
     "event is deleted",
     "event has been deleted",

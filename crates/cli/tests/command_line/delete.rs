@@ -91,3 +91,17 @@ fn read_commands_fail_on_missing_store_without_creating_it() {
         assert!(!dir.path("nowhere").exists(), "{line}");
     }
 }
+
+#[test]
+fn backdated_gift_wrap_is_told_that_its_recipient_has_vanished() {
+    let dir = test_dir();
+    let relay = dir.serve("db");
+    let (mut factory, now) = (Factory::new(1), zeolite_testkit::now());
+    let recipient = factory.pubkey(0);
+    let request = factory.draft(0).kind(62).at(now).tag(&["relay", "ALL_RELAYS"]).build();
+    relay.client().publish(&request);
+    let wrap = factory.draft(1).kind(1059).at(now - 40_000).tag(&["p", &recipient]).build();
+    let (is_accepted, reason) = relay.client().try_publish(&wrap).expect("an answer");
+    assert!(!is_accepted && reason.starts_with("blocked: the recipient has vanished"), "{reason}");
+    assert!(zeolite_client::reports_deletion(&reason), "uploads would count it as a failure");
+}

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeolite_plugin::PluginSource;
 use zeolite_policy::{Policy, client_group};
-use zeolite_proto::{EventId, EventRef, Outcome, PubKey, Reason, RelayMsg, Timestamp};
+use zeolite_proto::{EventId, EventRef, Kind, Outcome, PubKey, Reason, RelayMsg, Timestamp};
 use zeolite_websocket::push_text;
 
 use super::checks::recheck::PolicyVersion;
@@ -414,6 +414,10 @@ impl Origin {
     }
 }
 
+/// Gift wraps are backdated by up to two days (NIP-59), so a request to vanish also covers new ones.
+const RECIPIENT_VANISHED: &str =
+    "the recipient has vanished, and this gift wrap is not newer than their request";
+
 pub(crate) struct Response {
     pub(crate) origin: Origin,
     pub(crate) outcome: Outcome,
@@ -459,6 +463,9 @@ impl Response {
                 Outcome::Blocked(Reason::blocked(UNKNOWN_URL))
             }
             Outcome::Duplicate if is_hidden => Outcome::Stored,
+            Outcome::Vanished if origin.receipt.kind == Kind::GIFT_WRAP => {
+                Outcome::Blocked(Reason::blocked(RECIPIENT_VANISHED))
+            }
             outcome => outcome.clone(),
         };
         let log =
@@ -477,7 +484,6 @@ impl Response {
 #[cfg(test)]
 mod tests {
     use tokio::sync::Semaphore;
-    use zeolite_proto::Kind;
 
     use super::*;
     use crate::limits::SIGNATURE_STREAK_MIN;
