@@ -109,6 +109,36 @@ fn removal_or_ban_closes_the_code_and_says_so() {
 }
 
 #[test]
+fn removed_key_needs_a_code_from_after_its_removal() {
+    let dir = test_dir();
+    let mut relay = serve(&dir, "db");
+    let key = |author| Factory::new(1).pubkey(author);
+    let shared = admit(&dir, &relay, &[]);
+    let codes = [1, 2, 3].map(|author| admit(&dir, &relay, &[author]));
+    for request in [
+        format!("unallowpubkey {}", key(1)),
+        format!("banpubkey {}", key(2)),
+        format!("revokeclaim {}", codes[2]),
+        format!("allowpubkey {} {}", key(4), key(5)),
+        format!("unallowpubkey {}", key(4)),
+        format!("banpubkey {}", key(5)),
+        format!("unbanpubkey {} {}", key(2), key(5)),
+    ] {
+        dir.ok(&format!("admin --db db {request}"));
+    }
+    for _restart in 0..2 {
+        for removed in 1..=5 {
+            let answer = join(&relay, removed, &shared);
+            assert!(answer.ends_with("ask for a new one"), "{removed}: {answer}");
+        }
+        drop(relay);
+        relay = serve(&dir, "db");
+    }
+    assert!(join(&relay, 6, &shared).starts_with("info: welcome"));
+    admit(&dir, &relay, &[1, 2, 3, 4, 5]);
+}
+
+#[test]
 fn key_denied_in_the_configuration_loses_its_code_for_good() {
     let dir = test_dir();
     let relay = serve(&dir, "db");

@@ -70,7 +70,7 @@ impl Admin {
         let is_member = |key: &&PubKey| self.app.policy.current().is_member(key);
         let admins: Vec<_> = self.protected.admins.iter().filter(is_member).collect();
         self.save(guard, &changes)?;
-        let claims = changes.len();
+        let claims = changes.iter().filter(|change| matches!(change, Change::Revoke(_))).count();
         let mut message = match claims {
             0 => "nothing changed: the code was revoked already".to_owned(),
             _ => format!("codes revoked: {claims}; members removed: {members}; their events stay"),
@@ -94,7 +94,8 @@ impl Admin {
     ) -> Result<(Vec<Change>, usize), String> {
         let policy = Arc::clone(&self.app.policy.current());
         let is_trusted = |key: &PubKey| self.invites.is_trusted(&policy, key);
-        let (changes, guests) = ledger.revocation(&known_code(ledger, params)?, is_trusted);
+        let (mut changes, guests) = ledger.revocation(&known_code(ledger, params)?, is_trusted);
+        changes.extend(guests.iter().map(|key| ledger.removal(*key, clock::now_ms())));
         let is_removed = |key: &&PubKey| policy.is_member(key) && !policy.follows.contains(key);
         Ok((changes, guests.iter().filter(is_removed).count()))
     }
@@ -109,7 +110,8 @@ impl Admin {
         if !self.has_invitations() {
             return Err("invitations are off; set invites.enabled = true and reload".to_owned());
         }
-        let mut terms = self.invites.new_claim(admin, clock::now_ms());
+        let now_ms = clock::now_ms();
+        let mut terms = self.invites.new_claim(&guard.ledger, admin, now_ms);
         let mut result = json!(terms.code);
         if let Some(code) = string_param(params, 0).map(|text| resolve_code(&guard.ledger, text)) {
             validate_custom_code(&code)?;
@@ -120,7 +122,7 @@ impl Admin {
             result = true.into();
         }
         if let Some(lifetime) = string_param(params, 1) {
-            terms.expires_ms = read_lifetime_s(&lifetime)?.map(|age_s| terms.at_ms + age_s * 1_000);
+            terms.expires_ms = read_lifetime_s(&lifetime)?.map(|age_s| now_ms + age_s * 1_000);
         }
         if let Some(uses) = string_param(params, 2) {
             let expected = "createclaim: parameter 3 must be the number of uses, 1 or more";

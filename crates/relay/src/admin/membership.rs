@@ -17,7 +17,7 @@ use super::action::Action;
 use super::invite_codes::resolve_code;
 use crate::config::{Config, InvitesConfig};
 use crate::data_dir::invitations::LedgerGuard;
-use crate::data_dir::invitations::ledger::{Change, InviteState, InviteTerms, closures};
+use crate::data_dir::invitations::ledger::{Change, InviteState, InviteTerms, Ledger, closures};
 use crate::limits::{INVITE_CODE_CHARS, INVITED_MEMBERS_MAX};
 use crate::system::{clock, random_bytes};
 
@@ -53,12 +53,17 @@ impl InviteRules {
     }
 
     /// Generates a random invite code with the default lifetime and unlimited uses.
-    pub(super) fn new_claim(&self, by: Option<PubKey>, now_ms: u64) -> InviteTerms {
+    pub(super) fn new_claim(
+        &self,
+        ledger: &Ledger,
+        by: Option<PubKey>,
+        now_ms: u64,
+    ) -> InviteTerms {
         // Crockford's base32 alphabet, which omits easily confused letters.
         const ALPHABET: &[u8; 32] = b"0123456789abcdefghjkmnpqrstvwxyz";
         let sign = |byte: u8| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()]);
         InviteTerms {
-            at_ms: now_ms,
+            at_ms: now_ms.max(ledger.after_removals_ms()),
             code: random_bytes::<INVITE_CODE_CHARS>().into_iter().map(sign).collect(),
             by,
             expires_ms: self.settings.age_s_max.map(|age_s| now_ms + age_s * 1_000),
@@ -112,7 +117,12 @@ impl Admin {
         let may_invite = |key: &PubKey| self.invites.may_invite(&policy, key);
         let claim = guard.ledger.claim(code);
         let inviter = claim.and_then(|(terms, _)| terms.by);
+        let is_outdated =
+            claim.is_some_and(|(terms, _)| guard.ledger.predates_removal(terms, &key));
         let refusal = match claim.map(|(_, claim)| claim.state(now_ms, may_invite)) {
+            Some(InviteState::Open) if is_outdated => {
+                Some("that invite code is from before your membership ended; ask for a new one")
+            }
             Some(InviteState::Open) => None,
             Some(InviteState::Expired) => Some("that invite code is expired"),
             Some(InviteState::Used) => Some("that invite code is used up"),
@@ -171,7 +181,8 @@ impl Admin {
     }
 
     /// Returns a signed event with an invite code for `inviter`. Clients request one every time
-    /// they open a dialog, so a code is reused during the first half of its lifetime.
+    /// they open a dialog, so a code is reused during the first half of its lifetime, unless someone
+    /// has been removed since, whom it could not bring back.
     pub(crate) fn invitation(&self, inviter: PubKey) -> Result<Value, Reason> {
         let key = self.announcer.key.get_or_create().map_err(save_error)?;
         let now_ms = clock::now_ms();
@@ -183,12 +194,13 @@ impl Admin {
         let known = guard.ledger.claims_of(&inviter).find(|(terms, claim)| {
             terms.is_requested
                 && is_reusable(terms)
+                && terms.at_ms >= guard.ledger.after_removals_ms()
                 && claim.state(now_ms, |_| true) == InviteState::Open
         });
         let terms = match known.map(|(terms, _)| terms.clone()) {
             Some(terms) => terms,
             None => {
-                let terms = self.invites.new_claim(Some(inviter), now_ms);
+                let terms = self.invites.new_claim(&guard.ledger, Some(inviter), now_ms);
                 let terms = InviteTerms { is_requested: true, ..terms };
                 self.commit(guard, &[Change::Claim(terms.clone())]).map_err(save_error)?;
                 tracing::info!(%inviter, "made an invitation");
@@ -215,7 +227,9 @@ impl Admin {
             let is_ended = match action {
                 // Record a leave anyway: the key may hold a role, or have joined on another node.
                 Action::UnallowKey(_) => is_invited || self.has_invitations(),
-                Action::BanKey(_) => is_invited,
+                Action::BanKey(_) => {
+                    is_invited || (self.has_invitations() && policy.is_member(&key))
+                }
                 // A banned key can still be invited after a file edit, an older release or a race.
                 Action::UnbanKey(_) => is_invited && moderation.banned_pubkeys.contains_key(&key),
                 _ => false,
@@ -229,7 +243,7 @@ impl Admin {
         // Close the codes first, so that no node sees the leave while they are still open.
         let mut changes = closures(&used);
         let ended = actions.iter().filter_map(ended_member);
-        changes.extend(ended.map(|key| guard.ledger.leave(key, now_ms)));
+        changes.extend(ended.map(|key| guard.ledger.removal(key, now_ms)));
         if !changes.is_empty() {
             self.commit(guard, &changes)?;
         }

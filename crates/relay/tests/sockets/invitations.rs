@@ -348,6 +348,26 @@ fn removal_closes_the_code_from_an_administrators_app_and_the_app_gets_a_new_one
 }
 
 #[test]
+fn app_gets_a_code_that_can_bring_a_removed_member_back() {
+    let relay = relay(configure);
+    let older = requested_code(&relay, ADMIN);
+    assert_joins(&relay, BOB, &new_code(&relay));
+    command(&relay, "unallowpubkey", json!([pubkey(BOB)]));
+    assert!(join(&relay, BOB, &older).ends_with("ask for a new one"));
+    assert_joins(&relay, BOB, &requested_code(&relay, ADMIN));
+    assert_joins(&relay, CAROL, &older);
+}
+
+#[test]
+fn member_who_left_can_return_with_an_older_code() {
+    let relay = relay(configure);
+    let older = new_code(&relay);
+    assert_joins(&relay, BOB, &new_code(&relay));
+    assert!(leave(&mut client_as(&relay, &[BOB]), BOB).0);
+    assert_joins(&relay, BOB, &older);
+}
+
+#[test]
 fn leaving_closes_no_code_but_a_later_ban_closes_every_code_that_the_key_used() {
     let relay = relay(configure);
     let codes = [new_code(&relay), new_code(&relay)];

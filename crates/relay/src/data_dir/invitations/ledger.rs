@@ -5,6 +5,9 @@
 //!
 //! A key is an invited member (a `Guest`) if its last join is newer than its last leave, and used a
 //! code that isn't revoked. A revocation thus also undoes concurrent joins on other nodes.
+//!
+//! A key that was removed can only join with a newer code. New codes and removals are dated after each
+//! other, like Lamport timestamps, so that this holds even if a clock is wrong.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -57,8 +60,18 @@ pub(crate) enum Change {
     Claim(InviteTerms),
     Delete(InviteId),
     Revoke(InviteId),
-    Join { key: PubKey, claim: InviteId, at_ms: u64 },
-    Leave { key: PubKey, at_ms: u64 },
+    Join {
+        key: PubKey,
+        claim: InviteId,
+        at_ms: u64,
+    },
+    Leave {
+        key: PubKey,
+        at_ms: u64,
+        /// Otherwise the key was removed. Releases up to 0.3.0 did not record the difference.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_voluntary: bool,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -120,6 +133,8 @@ impl Claim {
 struct Membership {
     joined: Option<(u64, InviteId)>,
     left_ms: Option<u64>,
+    /// The last leave that was not voluntary.
+    removed_ms: Option<u64>,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -128,6 +143,8 @@ pub(crate) struct Ledger {
     people: HashMap<PubKey, Membership>,
     /// The invite codes created by each key.
     codes_by_inviter: HashMap<PubKey, BTreeSet<InviteId>>,
+    newest_claim_ms: u64,
+    newest_removal_ms: u64,
 }
 
 impl Ledger {
@@ -144,7 +161,10 @@ impl Ledger {
                 self.membership_of(key).joined < Some((*at_ms, *id))
                     || claim(id).is_none_or(|it| !it.users.contains(key))
             }
-            Change::Leave { key, at_ms } => self.membership_of(key).left_ms < Some(*at_ms),
+            Change::Leave { key, at_ms, is_voluntary } => {
+                let Membership { left_ms, removed_ms, .. } = self.membership_of(key);
+                Some(*at_ms) > if *is_voluntary { left_ms } else { removed_ms }
+            }
         }
     }
 
@@ -167,9 +187,13 @@ impl Ledger {
                 person.joined = person.joined.max(Some((*at_ms, *claim)));
                 vec![*key]
             }
-            Change::Leave { key, at_ms } => {
+            Change::Leave { key, at_ms, is_voluntary } => {
                 let person = self.people.entry(*key).or_default();
                 person.left_ms = person.left_ms.max(Some(*at_ms));
+                if !is_voluntary {
+                    person.removed_ms = person.removed_ms.max(Some(*at_ms));
+                    self.newest_removal_ms = self.newest_removal_ms.max(*at_ms);
+                }
                 vec![*key]
             }
         }
@@ -177,6 +201,7 @@ impl Ledger {
 
     /// Adds an invite code. If two nodes created the same code, the later one wins.
     fn add_claim(&mut self, terms: &InviteTerms) -> Vec<PubKey> {
+        self.newest_claim_ms = self.newest_claim_ms.max(terms.at_ms);
         let id = InviteId::of(&terms.code);
         let claim = self.claims.entry(id).or_default();
         if claim.terms.as_ref() >= Some(terms) {
@@ -203,7 +228,7 @@ impl Ledger {
     }
 
     fn current_join(&self, key: &PubKey) -> Option<(u64, InviteId)> {
-        let Membership { joined, left_ms } = self.membership_of(key);
+        let Membership { joined, left_ms, .. } = self.membership_of(key);
         joined.filter(|(at_ms, id)| Some(*at_ms) > left_ms && !self.claims[id].is_revoked)
     }
 
@@ -239,7 +264,22 @@ impl Ledger {
     }
 
     pub(crate) fn leave(&self, key: PubKey, now_ms: u64) -> Change {
-        Change::Leave { key, at_ms: self.next_change_ms(&key, now_ms) }
+        Change::Leave { key, at_ms: self.next_change_ms(&key, now_ms), is_voluntary: true }
+    }
+
+    pub(crate) fn removal(&self, key: PubKey, now_ms: u64) -> Change {
+        let at_ms = self.next_change_ms(&key, now_ms).max(self.newest_claim_ms);
+        Change::Leave { key, at_ms, is_voluntary: false }
+    }
+
+    /// Whether the code existed when the key was last removed.
+    pub(crate) fn predates_removal(&self, terms: &InviteTerms, key: &PubKey) -> bool {
+        Some(terms.at_ms) <= self.membership_of(key).removed_ms
+    }
+
+    /// The earliest creation time of a code that every removed key can join with.
+    pub(crate) fn after_removals_ms(&self) -> u64 {
+        self.newest_removal_ms.saturating_add(1)
     }
 
     /// Each of `keys`, paired with each code that it has joined with and that may still admit
@@ -288,7 +328,7 @@ impl Ledger {
 
     /// Returns a timestamp later than the key's last join or leave, even with clock skew.
     fn next_change_ms(&self, key: &PubKey, now_ms: u64) -> u64 {
-        let Membership { joined, left_ms } = self.membership_of(key);
+        let Membership { joined, left_ms, .. } = self.membership_of(key);
         let newest_ms = joined.map(|(at_ms, _)| at_ms).max(left_ms);
         newest_ms.map_or(0, |at_ms| at_ms.saturating_add(1)).max(now_ms)
     }

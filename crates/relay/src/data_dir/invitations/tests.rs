@@ -42,7 +42,7 @@ fn random_changes(rng: &mut TestRng) -> Vec<Change> {
             0 => Change::Revoke(claim),
             1 => Change::Delete(claim),
             2..8 => Change::Claim(InviteTerms { at_ms, by: Some(key), ..terms(code, None) }),
-            8..14 => Change::Leave { key, at_ms },
+            8..14 => Change::Leave { key, at_ms, is_voluntary: rng.random() },
             _ => Change::Join { key, claim, at_ms },
         }
     };
@@ -253,4 +253,25 @@ fn code_is_open_until_expired_used_up_or_inviter_loses_permission() {
     join(&mut ledger, 1, "a");
     ledger.apply(&ledger.leave(key(1), 1));
     assert_eq!(state(&ledger, 9, true), InviteState::Used);
+}
+
+#[test]
+fn removal_outdates_exactly_the_earlier_codes_even_if_clock_goes_backwards() {
+    let mut ledger = Ledger::default();
+    let earlier = InviteTerms { at_ms: 900, ..terms("a", None) };
+    ledger.apply(&Change::Claim(earlier.clone()));
+    ledger.apply(&ledger.removal(key(1), 500));
+    ledger.apply(&ledger.leave(key(2), 1_000));
+    let later = InviteTerms { at_ms: ledger.after_removals_ms(), ..terms("b", None) };
+    assert!(ledger.predates_removal(&earlier, &key(1)));
+    assert!(!ledger.predates_removal(&later, &key(1)));
+    assert!(!ledger.predates_removal(&earlier, &key(2)));
+}
+
+#[test]
+fn leave_from_release_0_3_0_counts_as_a_removal() {
+    let mut ledger = Ledger::default();
+    let line = format!(r#"{{"leave":{{"key":"{}","at_ms":5}}}}"#, key(1));
+    ledger.apply(&serde_json::from_str(&line).unwrap());
+    assert!(ledger.predates_removal(&terms("a", None), &key(1)));
 }
