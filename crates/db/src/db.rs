@@ -66,7 +66,7 @@ impl Db {
     pub fn open_with(dir: impl AsRef<Path>, options: Options) -> Result<Self, Error> {
         check_supported(&options.keep)?;
         let (store, admitter, committer) =
-            zeolite_store::open(dir.as_ref(), options.store_options())?;
+            zeolite_store::open(dir.as_ref(), options.store_options(dir.as_ref()))?;
         let ceiling = store.snapshot()?.ceiling();
         rewind_cursors(store.dir(), ceiling)?;
         let (inbox, messages) = mpsc::channel();

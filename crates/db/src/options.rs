@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
@@ -91,7 +92,7 @@ impl Options {
         Self { clock: Arc::new(clock), ..self }
     }
 
-    pub(crate) fn store_options(&self) -> zeolite_store::Options {
+    pub(crate) fn store_options(&self, dir: &Path) -> zeolite_store::Options {
         let keep = self.keep.clone();
         let texts: Vec<_> = keep.iter().map(Filter::to_string).collect();
         let exempt = Exempt {
@@ -99,6 +100,7 @@ impl Options {
             contains: Arc::new(move |event| keep.iter().any(|filter| filter.matches(event))),
         };
         zeolite_store::Options {
+            archive: zeolite_store::is_archiving(dir),
             durability: self.durability,
             map_bytes: self.map_bytes,
             exempt: self.bytes_max.map(|_| exempt),

@@ -141,6 +141,15 @@ impl Resolved {
         if key.starts_with("query.") { number.or(Some(usize::MAX)) } else { number }
     }
 
+    /// Turns `store.archive` on if it is unset, and the store remembers that it archives.
+    fn adopt_remembered_archive(&mut self) {
+        if !self.is_given("store.archive") && zeolite_store::is_archiving(&self.config.db) {
+            self.config.store.archive = true;
+            self.values.insert("store.archive".to_owned(), true.into());
+            self.sources.insert("store.archive".to_owned(), "remembered by the store".to_owned());
+        }
+    }
+
     /// Fills in derived mirror settings, and returns an error for each conflict between settings.
     fn derive_and_validate(&mut self) -> Vec<String> {
         self.config.auth.has_explicit_private_kinds = self.is_given("auth.private_kinds");
@@ -309,6 +318,11 @@ impl Config {
     fn changed_restart_only_keys(&self, listen: SocketAddr, db: &Path) -> Vec<&'static str> {
         let differs = [("listen", self.listen != listen), ("db", self.db != db)];
         differs.into_iter().filter_map(|(key, differs)| differs.then_some(key)).collect()
+    }
+
+    /// Whether the store in `dir` archives under this configuration, given what it remembers.
+    pub fn archives(&self, dir: &Path) -> bool {
+        self.store.archive || (!self.store.is_archive_set && zeolite_store::is_archiving(dir))
     }
 
     /// The rules for events, from `policy`, `[[kind]]`, `[[retention]]` and `store`.

@@ -12,7 +12,8 @@ use serde_json::{Map, Value};
 use zeolite_policy::Retention;
 use zeolite_settings::read::text_file;
 use zeolite_store::{
-    Admitter, Committer, DATA_FILE, Exempt, OpenError, Options, Store, create_private_file,
+    ARCHIVING_FILE, Admitter, Committer, DATA_FILE, Exempt, OpenError, Options, Store,
+    create_private_file, is_archiving,
 };
 
 pub use self::access::app_data::{private_kinds_in_force, with_kept_app_data};
@@ -88,10 +89,25 @@ pub fn open(dir: &Path, options: Options) -> anyhow::Result<(Store, Admitter, Co
     let opened = zeolite_store::open(dir, options).map_err(advise)?;
     restore::origin::branch_off_if_backup(&opened.0);
     forwarding::pause(&opened.0);
+    remember_archiving(&opened.0);
     if let Some(kinds) = former_kinds {
         access::remember_former_kinds(&opened.0, &kinds)?;
     }
     Ok(opened)
+}
+
+/// Records whether the store archives, for later runs that do not set `store.archive`. It only logs an
+/// error, because a store on a full disk must open, and the next open tries again.
+fn remember_archiving(store: &Store) {
+    let dir = store.dir();
+    let recorded = match (store.options().archive, is_archiving(dir)) {
+        (true, false) => replace_file(dir, ARCHIVING_FILE, ""),
+        (false, true) => fs::remove_file(dir.join(ARCHIVING_FILE)),
+        _ => return,
+    };
+    if let Err(error) = recorded {
+        tracing::error!("the store cannot remember store.archive: {error}; keep the setting");
+    }
 }
 
 /// Whether `dir` holds a backup, compaction or repair that is still running or was interrupted.
@@ -120,7 +136,7 @@ pub fn store_options(config: &Config) -> Options {
         map_bytes: config.store.map_bytes,
         head_events_max: config.store.head_events_max,
         head_bytes_max: config.store.head_bytes_max,
-        archive: config.store.archive,
+        archive: config.archives(&config.db),
         own_urls: config.relay.urls.clone(),
         private_kinds: config.private_kinds().kinds().to_vec(),
         exempt: exempt(&config.rules().retention),

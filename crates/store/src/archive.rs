@@ -6,6 +6,7 @@
 mod versions;
 
 use std::ops::Bound;
+use std::path::Path;
 
 use heed::{RoTxn, RwTxn};
 use zeolite_proto::{EventId, EventRef, Kind, PubKey, Seq, Timestamp};
@@ -18,6 +19,15 @@ use crate::error::ReadError;
 use crate::options::{BudgetTracker, SliceBudget};
 use crate::tables::log::{Stored, push_with_checksum};
 use crate::tables::{Tables, seq_key};
+
+/// An empty file that marks a store whose operator has turned the archive on.
+pub const ARCHIVING_FILE: &str = "archiving";
+
+/// Whether the store in `dir` is [marked](ARCHIVING_FILE), so that its writers should set
+/// [`Options::archive`](crate::Options::archive).
+pub fn is_archiving(dir: &Path) -> bool {
+    dir.join(ARCHIVING_FILE).symlink_metadata().is_ok()
+}
 
 const OWNER_BYTES: usize = 33;
 const KEY_BYTES: usize = OWNER_BYTES + 8 + 32;

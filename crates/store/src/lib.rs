@@ -70,7 +70,9 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use zeolite_proto::{EventId, EventRef, Kind, Seq};
 
-pub use self::archive::{ArchiveCause, ArchivePart, ArchiveWalk, VersionKeeper};
+pub use self::archive::{
+    ARCHIVING_FILE, ArchiveCause, ArchivePart, ArchiveWalk, VersionKeeper, is_archiving,
+};
 pub use self::deletion::{Tombstone, removes};
 pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError, WriterError};
 pub use self::maintenance::access::{access_note_of, private_kinds_of};

@@ -121,7 +121,8 @@ fn build(
     }
 
     // Nothing uses the store before it is complete and flushed, so commits need no fsync.
-    let options = Options { durability: Durability::Fast, ..store_options(config) };
+    let archive = config.archives(staging);
+    let options = Options { durability: Durability::Fast, archive, ..store_options(config) };
     let (store, admitter, committer) = data_dir::open(staging, options)?;
     let mut writer = Writer::new(admitter, committer);
     data_dir::archive_versions(config, &store);

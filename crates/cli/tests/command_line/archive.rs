@@ -94,3 +94,57 @@ fn retention_prunes_archive_by_its_own_age_limit() {
     assert_archived(&dir, "", &[&events[1], &events[3]]);
     assert_eq!(dir.export("store").len(), 2, "a profile and a deletion always stay");
 }
+
+/// Replaces a profile in `db`, and returns whether its old version was archived.
+fn archives(dir: &TestDir, db: &str, flags: &str) -> bool {
+    let archived = || dir.ok(&format!("export --archived --db {db}")).stdout.lines().count();
+    let (before, author) = (archived(), 10 + dir.export(db).len());
+    let versions = [1, 2].map(|at| Factory::new(91).draft(author).kind(0).at(now() + at).build());
+    dir.write_lines("versions.ndjson", &versions);
+    dir.ok(&format!("import versions.ndjson --db {db} {flags}"));
+    archived() > before
+}
+
+#[test]
+fn store_archives_until_it_is_told_to_stop() {
+    let (dir, _) = populated_store();
+    assert!(archives(&dir, "store", ""));
+    let printed = dir.ok("config --db store --set store.archive_age_s_max=90d");
+    assert!(printed.stdout.contains("archive = true # remembered by the store"), "{printed:?}");
+    assert_eq!(printed.stderr, "");
+    assert!(!archives(&dir, "store", "--set store.archive=false"));
+    assert!(!archives(&dir, "store", ""));
+}
+
+#[test]
+fn relay_archives_until_a_reload_tells_it_to_stop() {
+    let (dir, _) = populated_store();
+    dir.write("relay.toml", "");
+    let _relay = dir.serve("store --config relay.toml");
+    for (config, expected) in [
+        ("", true),
+        ("store.archive = false", false),
+        ("", false),
+        ("store.archive = true", true),
+        ("", true),
+    ] {
+        dir.write("relay.toml", config);
+        dir.ok("reload --db store");
+        assert_eq!(archives(&dir, "store", ""), expected, "{config}");
+    }
+}
+
+#[test]
+fn copies_archive_too_but_a_restore_does_not_undo_a_stop() {
+    let (dir, _) = populated_store();
+    dir.ok("backup backup --db store");
+    dir.ok("restore backup --db new");
+    assert!(archives(&dir, "new", ""));
+    for command in ["compact --in-place", "repair --in-place", "restore backup"] {
+        dir.ok(&format!("{command} --db store"));
+        assert!(archives(&dir, "store", ""), "{command}");
+    }
+    assert!(!archives(&dir, "store", "--set store.archive=false"));
+    dir.ok("restore backup --db store");
+    assert!(!archives(&dir, "store", ""));
+}

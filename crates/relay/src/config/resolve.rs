@@ -123,6 +123,7 @@ fn load_with(
     let mut resolved = resolve(content.transpose()?, given)
         .map_err(|errors| anyhow!("the configuration is not usable\n  {}", errors.join("\n  ")))?;
     resolved.file = file.map(Path::to_owned);
+    resolved.config.store.is_archive_set = resolved.is_given("store.archive");
     if let Some(bytes) = usable_memory::bytes() {
         resolved.scale_memory_limits(bytes);
     }
@@ -194,6 +195,7 @@ pub(super) fn resolve(
         }
     }
     let mut resolved = Resolved { config, warnings, values, sources, file: None };
+    resolved.adopt_remembered_archive();
     if errors.is_empty() {
         errors = resolved.derive_and_validate();
     }

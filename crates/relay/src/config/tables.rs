@@ -190,12 +190,17 @@ settings! { pub struct StoreConfig {
     /// the relay evicts non-members' events first, and then the oldest events. Floods are rejected.
     /// Non-members' events go first only while they take up more than a tenth of the limit.
     events_bytes_max: Option<usize> = "any", or("any", size("1 MiB", "64 TiB"));
-    /// Keep replaced and deleted events in an archive, which `export --archived` reads.
+    /// Keep replaced and deleted events in an archive, which `export --archived` reads. The store
+    /// remembers this until you set it to false.
     archive: bool = false, switch();
     /// How long to keep archived events, in seconds since their created_at.
     archive_age_s_max: Option<u64> = "any", or("any", age());
     /// Interval between retention passes, in seconds.
     retention_s: u64 = 60, seconds(1, 86_400);
+    fields {
+        /// Whether `archive` overrides what the store remembers. Otherwise, false changes nothing.
+        is_archive_set: bool = false;
+    }
 } }
 
 settings! { pub struct QueryConfig {

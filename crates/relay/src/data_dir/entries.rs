@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 
-use zeolite_store::DATA_FILE;
+use zeolite_store::{ARCHIVING_FILE, DATA_FILE};
 
 use super::restore::origin;
 use super::{
@@ -42,7 +42,7 @@ pub(super) enum Class {
 }
 
 /// A trailing `*` matches any suffix. A test compares this with `docs/internals/store-format.md`.
-const ENTRIES: [(&str, Class); 33] = [
+const ENTRIES: [(&str, Class); 34] = [
     (DATA_FILE, Class::Data),
     (MIRRORS_DIR, Class::Positions),
     (CONSUMERS_DIR, Class::Positions),
@@ -55,6 +55,7 @@ const ENTRIES: [(&str, Class); 33] = [
     (watermark_file::FILE, Class::Decisions),
     (access::FILE, Class::Identity),
     (relay_key::FILE, Class::Identity),
+    (ARCHIVING_FILE, Class::State),
     (backup_copies::DIR, Class::State),
     (EVICTION_FILE, Class::State),
     (LOADS_FILE, Class::State),

@@ -5,6 +5,7 @@
 //! | bans, allowlist and relay key | depends on the [`Relation`] |
 //! | invitations, non-members' events and public ids | both, since their lines only add facts |
 //! | access restrictions | both; the stricter ones apply |
+//! | the mark that the store archives | the current store if the backup is its own, or else either |
 //! | consumers' cursors and eviction state | the store whose `Seq` numbers are kept |
 //! | eviction watermark and cluster logs | the backup, because they must not disown its events |
 //! | the operator's own files | the current store, or else the backup |
@@ -22,7 +23,7 @@ use anyhow::{Context, ensure};
 use serde_json::Value;
 use zeolite_policy::{Moderation, Policy, Rules};
 use zeolite_proto::Seq;
-use zeolite_store::{RepairSource, Store};
+use zeolite_store::{ARCHIVING_FILE, RepairSource, Store, is_archiving};
 
 pub use self::lineage::{BackupAge, Lineage};
 use self::members::Members;
@@ -203,6 +204,9 @@ impl StateFiles {
             && (relation == Relation::Same || self.backup.relay_key.is_none())
         {
             replace_file(&self.staging, relay_key::FILE, key)?;
+        }
+        if relation == Relation::Same && !is_archiving(&self.db) {
+            remove_if_present(&self.staging.join(ARCHIVING_FILE))?;
         }
         for name in [non_member_file::FILE, PUBLIC_IDS_FILE] {
             self.merge_lines(name).with_context(|| format!("cannot merge {name}"))?;

@@ -103,7 +103,7 @@ fn retention_rules(config: &Config, retention: &Retention) -> Vec<String> {
             config.policy.authors_only,
             "Events from non-members have limited space and are removed first.",
         ),
-        (config.store.archive, &archive),
+        (config.archives(&config.db), &archive),
         (keep_s > 0, &ephemeral),
     ]);
     [rules, others].concat()
