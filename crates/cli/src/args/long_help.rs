@@ -113,8 +113,8 @@ true, grouped by author, oldest first.
 
 --salvage reads a corrupt store without using its indexes, and exports every event with a valid
 checksum and id. If the event log itself is corrupt, deleted events that were not yet
-overwritten may reappear. Missing events cause a warning, but the exit code is still 0. To build a
-new store instead, use `zeolite-relay repair`, which also keeps members, bans and the relay's key.";
+overwritten may reappear, others may be missing, and the exit code is 3. To build a new store
+instead, use `zeolite-relay repair`, which also keeps members, bans and the relay's key.";
 
 pub(super) const BACKUP_HELP: &str = "\
 --keep is for scheduled backups. It writes OUT/backup-DATE, and removes an older copy only if it

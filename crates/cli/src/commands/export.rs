@@ -110,12 +110,14 @@ fn salvage(args: &ExportArgs, config: &Config) -> anyhow::Result<Exit> {
         Ok(())
     })?;
     terminal::say(format_args!("{events} events saved"));
-    if !is_intact {
-        terminal::say(
-            "the log is damaged: events are missing, and some deleted events may reappear",
-        );
+    if is_intact {
+        return Ok(Exit::Done);
     }
-    Ok(Exit::Done)
+    terminal::say(
+        "the log is damaged: events may be missing, and deleted ones may reappear; `repair` counts \
+         the losses, and `restore` adds what a backup has",
+    );
+    Ok(Exit::Findings)
 }
 
 fn open_sink(args: &ExportArgs) -> anyhow::Result<Sink> {

@@ -83,11 +83,12 @@ fn corrupt_store_returns_no_wrong_events_and_can_be_repaired() {
         }
         dir.run(&format!("import --no-verify --db {name}"));
         restore();
-        let saved = dir.ok(&format!("export --salvage --db {name}")).stdout;
-        let saved: HashSet<_> = saved.lines().map(str::to_owned).collect();
+        let salvage = dir.run(&format!("export --salvage --db {name}"));
+        let saved: HashSet<_> = salvage.stdout.lines().map(str::to_owned).collect();
         assert!(saved.is_subset(&originals));
         let lost = EVENTS - saved.len();
         assert!(lost <= lost_max, "{lost} events are lost");
+        assert!(salvage.code == 3 || (salvage.code == 0 && lost == 0), "{}", salvage.stderr);
 
         let before = all_files(&dir.path(&name));
         let repaired = dir.run(&format!("repair repaired --db {name}"));
@@ -139,7 +140,7 @@ fn event_with_flipped_bit_is_skipped_and_reported() {
         let ran = dir.run(&format!("{line} --db store"));
         assert_eq!(ran.stdout.lines().count(), 1, "{line}");
         assert!(ran.stdout.contains("pay 200"), "{line}");
-        assert_eq!(ran.code, if line == "export --salvage" { 0 } else { 3 });
+        assert_eq!(ran.code, 3, "{line}");
     }
     let check = dir.run("check --db store");
     assert_eq!(check.code, 3);

@@ -206,7 +206,12 @@ fn repair_does_not_resurrect_operator_deleted_events() {
     dir.ok(&format!("delete --db store {}", json!({"authors": [factory.pubkey(1)]})));
     let stored = sorted(dir.export("store"));
     corrupt(&dir, "store", |file| file.root("log"));
-    assert_eq!(dir.export("store --salvage").len(), 102, "both are still in the file");
+    let salvaged = dir.run("export --db store --salvage");
+    assert_eq!(
+        (salvaged.code, salvaged.json_lines().len()),
+        (3, 102),
+        "both are still in the file"
+    );
     assert_eq!(dir.ok("repair new --db store").count("events kept"), 100);
     assert_eq!(sorted(dir.export("new")), stored);
 }
