@@ -301,8 +301,9 @@ pub(crate) fn file_bytes(env: &Env) -> usize {
 fn check_length(env: &Env, dir: &Path, flags: EnvFlags) -> Result<(), OpenError> {
     let path = dir.join(DATA_FILE);
     let io = |source| OpenError::Io { path: path.clone(), source };
-    let found = fs::metadata(&path).map_err(io)?.len();
+    // In this order, a concurrent commit that grows the file cannot make it look truncated.
     let expected = file_bytes(env) as u64;
+    let found = fs::metadata(&path).map_err(io)?.len();
     let unwritten_max = UNWRITTEN_BYTES_MAX * (page_bytes(env) / PAGE_BYTES) as u64;
     if found + unwritten_max < expected {
         return Err(OpenError::Truncated { found, expected });
