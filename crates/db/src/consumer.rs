@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 use tokio::sync::watch;
 use zeolite_proto::{Event, Filter, Seq};
-use zeolite_store::SliceBudget;
+use zeolite_store::{LogCursor, SliceBudget};
 
 use crate::cursor::Cursor;
 use crate::db::{Db, check_supported};
@@ -21,11 +21,10 @@ use crate::limits::BATCH_EVENTS;
 pub struct Consumer {
     db: Db,
     name: String,
-    filters: Vec<Filter>,
     committed: watch::Receiver<Seq>,
     cursor: Cursor,
-    /// The log was read up to here.
-    read: Seq,
+    /// How far the log was read, which may be ahead of `cursor`.
+    log: LogCursor,
     /// The latest event that was delivered.
     delivered: Seq,
 }
@@ -63,8 +62,9 @@ impl Db {
         let cursor = Cursor::of_consumer(self.shared.store.dir(), &name)?;
         open.insert(name.clone());
         let committed = self.shared.committed.clone();
-        let read = cursor.done();
-        Ok(Consumer { db: self.clone(), name, filters, committed, cursor, read, delivered: read })
+        let delivered = cursor.done();
+        let log = LogCursor::new(filters, delivered);
+        Ok(Consumer { db: self.clone(), name, committed, cursor, log, delivered })
     }
 }
 
@@ -75,18 +75,16 @@ impl Consumer {
         let through = *self.committed.borrow_and_update();
         let budget = SliceBudget { events_max: BATCH_EVENTS, ..SliceBudget::UNLIMITED };
         let mut found = None;
-        while found.is_none() && self.read < through {
-            self.read = store.read_log(self.read, through, budget, &mut |seq, event| {
-                if self.filters.iter().any(|one| one.matches(event)) && !event.is_expired(now) {
-                    found = Some(Delivery { event: Event::from_stored(event), seq });
-                    self.delivered = seq;
-                }
-                found.is_none()
+        while found.is_none() && self.log.position() < through {
+            self.log.slice(store, through, now, budget, &mut |seq, event| {
+                found = Some(Delivery { event: Event::from_stored(event), seq });
+                self.delivered = seq;
+                false
             })?;
         }
         // If all deliveries are done, move the cursor past non-matching events to avoid a rescan.
         if self.delivered <= self.cursor.done() {
-            self.cursor.advance(self.read)?;
+            self.cursor.advance(self.log.position())?;
         }
         Ok(found)
     }

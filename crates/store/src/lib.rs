@@ -30,7 +30,7 @@
 //! |---|---|
 //! | query or count events | [`Scan`], [`count`] |
 //! | look up events by id or sequence number | [`Store::snapshot`] |
-//! | read events in arrival order | [`Store::read_log`] |
+//! | read events in arrival order | [`Store::read_log`], [`LogCursor`], [`LogReader`] |
 //! | sync with NIP-77 | [`Store::reconcile_set`] |
 //! | read while another process writes | [`Store::open_read_only`] |
 //! | import in bulk | [`Writer::load`] |
@@ -94,6 +94,7 @@ pub use self::reconcile::{BuildState, LiveSet, ReconcileSet, SetBuild, SetOption
 pub use self::request_effect::RequestEffect;
 pub use self::scan::count::{Count, count};
 pub use self::scan::explanation::{Considered, Dimension, Estimate, Explanation};
+pub use self::scan::log_cursor::{LogCursor, LogReader};
 pub use self::scan::unfiltered::OldestFirst;
 pub use self::scan::{Scan, ScanOptions, ScanState};
 pub use self::snapshot::Snapshot;
@@ -114,7 +115,7 @@ pub use self::writer::{WriteObserver, Writer};
 use self::deletion::OwnUrls;
 use self::error::CorruptionCounter;
 use self::memtable::MemtableCell;
-use self::memtable::recovery::rebuild_memtable;
+use self::memtable::recovery::{Indexing, memtable_without_index, rebuild_memtable};
 use self::tables::Tables;
 use self::tables::env::{Env, WriterLock, open_readable, open_writable};
 use self::tables::keys::KeyBuilder;
@@ -190,7 +191,8 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
         )
     })?;
     accumulators::table::prepare(&env, &tables, &options).map_err(explain)?;
-    let (store, meta) = Store::assemble(dir, (env, tables, map), options, signed_through, false)?;
+    let (store, meta) =
+        Store::assemble(dir, (env, tables, map), options, signed_through, Indexing::ForWriter)?;
     let mut admitter = Admitter::new(&store, Arc::clone(&lock));
     let mut committer = Committer::new(&store, lock, &meta)?;
     // A corrupt store, or one on a full disk, must still open.
@@ -210,14 +212,22 @@ impl Store {
         Self::read_only(dir, open_readable(dir)?)
     }
 
-    fn read_only(dir: &Path, (env, tables): (Env, Tables)) -> Result<Self, OpenError> {
+    fn read_only(dir: &Path, opened: (Env, Tables)) -> Result<Self, OpenError> {
+        Self::reader(dir, opened, Indexing::ForReader)
+    }
+
+    fn reader(
+        dir: &Path,
+        (env, tables): (Env, Tables),
+        indexing: Indexing,
+    ) -> Result<Self, OpenError> {
         let map = Map::locate(&env, &tables)?;
         let (store, _) = Self::assemble(
             dir,
             (env, tables, map),
             Options::default(),
             SignedThrough::default(),
-            true,
+            indexing,
         )?;
         Ok(store)
     }
@@ -227,13 +237,17 @@ impl Store {
         (env, tables, map): (Env, Tables, Map),
         options: Options,
         signed_through: SignedThrough,
-        is_read_only: bool,
+        indexing: Indexing,
     ) -> Result<(Self, Meta), OpenError> {
         let txn = TreeTxn::begin(&env, &tables, &map)?;
         let meta = Meta::read(&tables, &txn)?;
         let keys = KeyBuilder::new(meta.hash_key, tables.format);
-        let memtable_options = (!is_read_only).then_some(&options);
-        let memtable = rebuild_memtable(&tables, &txn, &keys, memtable_options, &meta)?;
+        let is_read_only = indexing != Indexing::ForWriter;
+        let memtable = match indexing {
+            Indexing::ForWriter => rebuild_memtable(&tables, &txn, &keys, Some(&options), &meta)?,
+            Indexing::ForReader => rebuild_memtable(&tables, &txn, &keys, None, &meta)?,
+            Indexing::Nothing => memtable_without_index(&tables, &txn, &meta)?,
+        };
         drop(txn);
         let inner = Inner {
             dir: dir.into(),

@@ -22,6 +22,7 @@
 pub(crate) mod count;
 mod entry;
 pub(crate) mod explanation;
+pub(crate) mod log_cursor;
 mod memory;
 mod merge;
 mod plan;

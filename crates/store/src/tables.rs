@@ -23,6 +23,7 @@
 
 pub(crate) mod data_file;
 pub(crate) mod env;
+pub(crate) mod epochs;
 pub(crate) mod foreign;
 pub(crate) mod id_filter;
 pub(crate) mod keys;

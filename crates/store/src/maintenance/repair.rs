@@ -27,6 +27,7 @@ use crate::limits::{MAP_BYTES_DEFAULT, REPAIR_BATCH_BYTES};
 use crate::options::{Durability, Options};
 use crate::tables::data_file::{DATA_FILE, DataFile};
 use crate::tables::env::WriterLock;
+use crate::tables::epochs::EPOCHS;
 use crate::tables::keys::FIVE_BYTES_MAX;
 use crate::tables::map_size::{self, MapUse};
 use crate::tables::meta::{INDEXED_THROUGH, LAST_SEQ};
@@ -133,7 +134,8 @@ impl RepairSource {
             return Err(error.into());
         }
         restorer.commit()?;
-        let Restorer { admitter, committer, events, vanishes, misplaced, .. } = restorer;
+        let Restorer { admitter, mut committer, events, vanishes, misplaced, .. } = restorer;
+        committer.adopt_epochs(&source.meta_bytes(EPOCHS).unwrap_or_default())?;
         let same_through = store.last_seq();
 
         let mut writer = Writer::new(admitter, committer);

@@ -49,6 +49,11 @@ impl Swap {
         Ok(swap)
     }
 
+    /// Whether files are being moved in `dir`, or were until a kill, so that `data.mdb` may be missing.
+    pub fn is_unfinished(dir: &Path) -> bool {
+        exists(&dir.join(JOURNAL))
+    }
+
     /// The directory to build the new store in.
     pub fn staging_dir(&self) -> PathBuf {
         self.dir.join(STAGING_DIR)

@@ -20,6 +20,25 @@ use crate::tables::keys::KeyBuilder;
 use crate::tables::meta::Meta;
 use crate::tables::tree::TreeTxn;
 
+/// How much of the memtable an open builds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Indexing {
+    ForWriter,
+    ForReader,
+    /// Only the log will be read.
+    Nothing,
+}
+
+/// A memtable that is only good for reading the log.
+pub(crate) fn memtable_without_index(
+    tables: &Tables,
+    txn: &RoTxn<'_>,
+    meta: &Meta,
+) -> Result<Memtable, ReadError> {
+    let vanishing = unfinished_vanishes(tables, txn)?;
+    Ok(Memtable { last_seq: meta.last_seq, vanishing, ..Memtable::default() })
+}
+
 /// Indexes the log's tail, logging and skipping corrupt records. A read-only store passes no
 /// `options`, and gets no NIP-77 accumulators, because it cannot track the writer's removals.
 pub(crate) fn rebuild_memtable(

@@ -30,7 +30,7 @@ use crate::tables::meta::{INDEXED_THROUGH, LAST_SEQ, Meta, put_seq};
 use crate::tables::removed::{self, Removed};
 use crate::tables::runs::DiskRuns;
 use crate::tables::stored_bytes::StoredBytes;
-use crate::tables::{Tables, seq_key};
+use crate::tables::{Tables, epochs, seq_key};
 use crate::{Inner, Store};
 
 /// Makes batches durable. Pending batches share one LMDB transaction with a step of compaction.
@@ -40,6 +40,8 @@ pub struct Committer {
     indexed_through: Seq,
     /// The seq up to which all events are committed to the log.
     durable: Seq,
+    /// The id of this writer's [epoch](epochs), until a commit has recorded it.
+    new_epoch: Option<u64>,
     next_number: u64,
     stale_readers_cleared_at: Instant,
     stored_bytes: StoredBytes,
@@ -97,6 +99,7 @@ impl Committer {
         Ok(Self {
             indexed_through: meta.indexed_through,
             durable: inner.memtable.load().last_seq,
+            new_epoch: Some(getrandom::u64().map_err(OpenError::Random)?),
             next_number: 1,
             stale_readers_cleared_at: now,
             stored_bytes,
@@ -112,6 +115,16 @@ impl Committer {
             _lock: lock,
             inner,
         })
+    }
+
+    /// Gives the events so far the `recorded` [epochs] of the store that they were copied from. Later
+    /// events start a new epoch.
+    pub(crate) fn adopt_epochs(&mut self, recorded: &[u8]) -> Result<(), OpenError> {
+        let mut txn = self.inner.env.write_txn()?;
+        self.inner.tables.meta.put(&mut txn, epochs::EPOCHS.as_bytes(), recorded)?;
+        txn.commit()?;
+        self.new_epoch = Some(getrandom::u64().map_err(OpenError::Random)?);
+        Ok(())
     }
 
     /// The bytes of committed events, see [`Store::stored_bytes`].
@@ -224,6 +237,9 @@ impl Committer {
         if durable > self.durable {
             put_seq(&inner.tables, &mut txn, LAST_SEQ, durable)?;
             inner.signed_through.write(&inner.tables, &mut txn, durable)?;
+            if let Some(id) = self.new_epoch {
+                epochs::begin(&inner.tables, &mut txn, Seq(self.durable.0 + 1), id)?;
+            }
         }
         if state.has_changes {
             stored_bytes.write(&inner.tables, &mut txn, inner.options.exempt.as_ref())?;
@@ -260,6 +276,9 @@ impl Committer {
         let archived_events = inner.tables.archive.len(&txn)?;
         txn.commit()?;
         self.archived_events = archived_events;
+        if durable > self.durable {
+            self.new_epoch = None;
+        }
         self.durable = durable;
         self.stored_bytes = stored_bytes;
         self.publish(batches, state);
