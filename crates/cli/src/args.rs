@@ -242,6 +242,12 @@ pub struct ExportArgs {
     /// Export whatever is still readable from a corrupt store; the relay must be stopped
     #[arg(long, conflicts_with_all = ["filters", "order", "archived"])]
     pub salvage: bool,
+    /// Export only what has arrived since the last run with this file, which holds the position
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["order", "archived", "salvage"])]
+    pub cursor: Option<PathBuf>,
+    /// With --cursor, keep running, and export events as they arrive
+    #[arg(long, requires = "cursor", conflicts_with_all = ["order", "archived", "salvage", "out", "zstd", "gzip"])]
+    pub follow: bool,
     /// Compress with zstd
     #[arg(long, conflicts_with = "gzip")]
     pub zstd: bool,
@@ -420,6 +426,10 @@ mod tests {
             "zeolite-relay import --to ws://a --policy",
             "zeolite-relay export --zstd --gzip",
             "zeolite-relay export --salvage --archived",
+            "zeolite-relay export --follow",
+            "zeolite-relay export --follow --archived",
+            "zeolite-relay export --cursor c --order newest",
+            "zeolite-relay export --cursor c --follow --out o",
             "zeolite-relay backup",
             "zeolite-relay backup copies --keep 0",
             "zeolite-relay repair",

@@ -108,6 +108,10 @@ By default, events are written in the order they arrived. Importing the file int
 reproduces the same state, because deletions and vanish requests are events too. Expired events
 are skipped.
 
+--cursor FILE exports what has arrived since the last run with that file, whatever its date, and
+creates the file if necessary. The position advances only once the output is written, so after a
+kill or a closed pipe, events may repeat, but none is missed. --follow keeps running.
+
 --archived exports the replaced and deleted events that the relay keeps when store.archive =
 true, grouped by author, oldest first.
 

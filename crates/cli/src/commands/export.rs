@@ -1,7 +1,10 @@
 //! `export` and `scan`: stream events as NDJSON in constant memory, even while a relay is running.
 
+mod cursor_file;
+mod feed;
 mod ndjson_writer;
 mod sink;
+mod stdout;
 
 use anyhow::Context;
 use zeolite_proto::{EventRef, Filter, Viewer};
@@ -21,6 +24,9 @@ pub(crate) fn run(args: &ExportArgs, config: &Config) -> anyhow::Result<Exit> {
         return salvage(args, config);
     }
     let filters = filters::parse(&args.filters)?;
+    if let Some(cursor) = &args.cursor {
+        return feed::run(args, cursor, filters, config);
+    }
     anyhow::ensure!(
         args.archived
             || args.order == Order::Newest
@@ -41,7 +47,7 @@ pub(crate) fn run(args: &ExportArgs, config: &Config) -> anyhow::Result<Exit> {
     if args.out.is_some() {
         terminal::say(format_args!("{events} events exported"));
     }
-    Ok(report_skipped(&store))
+    Ok(report_skipped(store.skipped()))
 }
 
 pub(crate) fn scan(args: &ScanArgs, config: &Config) -> anyhow::Result<Exit> {
@@ -65,7 +71,7 @@ pub(crate) fn scan(args: &ScanArgs, config: &Config) -> anyhow::Result<Exit> {
     } else {
         write(EventCursor::newest_first(&store, &filters), matcher, Sink::escaped_stdout())?;
     }
-    Ok(report_skipped(&store))
+    Ok(report_skipped(store.skipped()))
 }
 
 fn count_selected(mut cursor: EventCursor<'_>, mut matcher: SearchMatcher) -> anyhow::Result<u64> {
@@ -89,8 +95,8 @@ fn explain_query_plan(store: &Store, filters: &[Filter]) -> anyhow::Result<Strin
 }
 
 /// Warns and returns `Exit::Findings` if any corrupt events were skipped.
-fn report_skipped(store: &Store) -> Exit {
-    match store.skipped() {
+fn report_skipped(skipped: u64) -> Exit {
+    match skipped {
         0 => Exit::Done,
         skipped => {
             terminal::say(format_args!(

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use zeolite_proto::{EventRef, Filter, Seq};
 use zeolite_store::{
-    ArchiveWalk, DATA_FILE, OpenError, Scan, ScanState, SliceBudget, Store, Writer,
+    ArchiveWalk, DATA_FILE, LogCursor, OpenError, Scan, ScanState, SliceBudget, Store, Writer,
 };
 
 use zeolite_relay::cli::clock::now;
@@ -19,7 +19,7 @@ pub(crate) const SLICE_BUDGET: SliceBudget =
     SliceBudget { events_max: 4096, time_max: Duration::from_millis(100) };
 
 /// Log scans use larger slices: read-ahead restarts with each, and needs megabytes to ramp up.
-const LOG_SLICE_BUDGET: SliceBudget =
+pub(crate) const LOG_SLICE_BUDGET: SliceBudget =
     SliceBudget { events_max: 65_536, time_max: Duration::from_millis(250) };
 
 /// How many times a log scan extends to include events that another process has appended. Each
@@ -81,6 +81,12 @@ pub(crate) fn is_in_use(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(OpenError::InUse { .. }))
 }
 
+/// A cursor that starts after `position`. An empty filter list matches everything.
+pub(crate) fn log_cursor(filters: &[Filter], position: Seq) -> LogCursor {
+    let filters = if filters.is_empty() { vec![Filter::default()] } else { filters.to_vec() };
+    LogCursor::new(filters, position)
+}
+
 /// Iterates over the events that match a set of filters, one time slice at a time.
 pub(crate) struct EventCursor<'a> {
     store: &'a Store,
@@ -93,7 +99,7 @@ pub(crate) struct EventCursor<'a> {
 
 enum Order {
     Newest(Scan),
-    Log { after: Seq, through: Seq },
+    Log { cursor: LogCursor, through: Seq },
     Archive(ArchiveWalk),
 }
 
@@ -107,7 +113,10 @@ impl<'a> EventCursor<'a> {
 
     /// Yields matches in arrival order. An empty filter list matches everything.
     pub(crate) fn log_order(store: &'a Store, filters: &'a [Filter]) -> anyhow::Result<Self> {
-        let order = Order::Log { after: Seq::ZERO, through: store.snapshot()?.ceiling() };
+        let order = Order::Log {
+            cursor: log_cursor(filters, Seq::ZERO),
+            through: store.snapshot()?.ceiling(),
+        };
         Ok(Self { store, filters, order, refreshes_left: SCAN_EXTENSIONS_MAX })
     }
 
@@ -137,12 +146,10 @@ impl<'a> EventCursor<'a> {
                     scan.slice(now, SLICE_BUDGET, &mut |seq, event| each(Some(seq), event))?;
                 !matches!(state, ScanState::Done { .. })
             }
-            Order::Log { after, through } => {
-                *after =
-                    store.read_log(*after, *through, LOG_SLICE_BUDGET, &mut |seq, event| {
-                        !is_match(event) || event.is_expired(now) || each(Some(seq), event)
-                    })?;
-                after < through
+            Order::Log { cursor, through } => {
+                let sink = &mut |seq, event: EventRef<'_>| each(Some(seq), event);
+                cursor.slice(store, *through, now, LOG_SLICE_BUDGET, sink)?;
+                cursor.position() < *through
             }
             Order::Archive(cursor) => {
                 cursor.slice(SLICE_BUDGET, &mut |_, event| !is_match(event) || each(None, event))?
@@ -153,9 +160,9 @@ impl<'a> EventCursor<'a> {
         }
         self.refreshes_left -= 1;
         store.refresh()?;
-        if let Order::Log { after, through } = &mut self.order {
+        if let Order::Log { cursor, through } = &mut self.order {
             *through = store.snapshot()?.ceiling();
-            return Ok(after < through);
+            return Ok(cursor.position() < *through);
         }
         Ok(true)
     }

@@ -136,7 +136,7 @@ fn event_with_flipped_bit_is_skipped_and_reported() {
     let places: Vec<_> = (0..data.len()).filter(|at| data[*at..].starts_with(b"pay 100")).collect();
     places.iter().for_each(|at| data[at + 4] = b'9');
     dir.write("store/data.mdb", &data);
-    for line in ["scan {}", "export", "export --salvage"] {
+    for line in ["scan {}", "export", "export --salvage", "export --cursor cursor"] {
         let ran = dir.run(&format!("{line} --db store"));
         assert_eq!(ran.stdout.lines().count(), 1, "{line}");
         assert!(ran.stdout.contains("pay 200"), "{line}");

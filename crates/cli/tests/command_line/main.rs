@@ -16,6 +16,7 @@ mod deployment_problems;
 mod ephemeral_cache;
 #[cfg(target_os = "linux")]
 mod failing_disk;
+mod feed;
 mod file_formats;
 mod foreign_database;
 mod help;

@@ -1,6 +1,7 @@
 //! Runs the commands in the manual's guides, exactly as written.
 
 mod cluster;
+mod feed;
 mod library;
 mod migration_and_upgrade;
 mod personal_and_private;

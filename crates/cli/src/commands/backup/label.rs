@@ -123,7 +123,7 @@ fn list_files(dir: &Path, prefix: &str, files: &mut BTreeMap<String, u64>) -> io
 }
 
 /// Identifies a store without revealing its id, which is a secret.
-pub(super) fn store_hash(id: [u8; 16]) -> String {
+pub(in crate::commands) fn store_hash(id: [u8; 16]) -> String {
     faster_hex::hex_string(&Sha256::new_with_prefix(LABEL_FILE).chain_update(id).finalize()[..16])
 }
 

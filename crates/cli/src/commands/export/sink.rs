@@ -157,11 +157,25 @@ impl Sink {
         written.map_err(explain_full)
     }
 
+    /// Passes on everything written so far. Returns false if that has to wait for [`Self::finish`].
+    pub(crate) fn flush(&mut self) -> io::Result<bool> {
+        let flushed = match &mut *self.encoder {
+            Encoder::Plain(out) if self.file.is_none() => out.flush(),
+            Encoder::Escaped(out) => out.flush(),
+            _ => return Ok(false),
+        };
+        flushed.map(|()| true).map_err(explain_full)
+    }
+
     pub(crate) fn finish(self) -> io::Result<()> {
         ManuallyDrop::into_inner(self.encoder).finish().map_err(explain_full)?;
         let Some(PartFile { file, part, path }) = &self.file else { return Ok(()) };
         let rename = || at_named_path(part, || std::fs::rename(part, path));
-        file.sync_all().and_then(|()| rename()).map_err(explain_full)
+        file.sync_all().and_then(|()| rename()).map_err(explain_full)?;
+        // A cursor must not outlive the file in a power failure. Listing the directory may be forbidden.
+        let dir = std::path::absolute(path)?.with_file_name("");
+        let _best_effort = at_named_path(path, || File::open(dir)?.sync_all());
+        Ok(())
     }
 }
 
