@@ -46,6 +46,8 @@
 //! 5. `/health`, `status` and exit codes are consistent with what clients observe.
 //! 6. At the end, a request takes at most three times as many steps (`zeolite_query_steps_total`)
 //!    as it does in a fresh store with the same events. Counts below 16 are rounded up to 16.
+//! 7. `export --cursor` has delivered every stored event, although it is killed now and then. Its cursor
+//!    is refused only after the store was lost or corrupt.
 //!
 //! A command that replaces the store is also checked before the relay starts again: a kill must leave
 //! the old store or the new one, a failure must change nothing, and a rerun must lose nothing.
@@ -66,6 +68,7 @@
 mod authors;
 mod checks;
 mod events;
+mod feed;
 mod machine;
 mod model;
 mod relay;
@@ -84,6 +87,7 @@ use rustix::process::Signal;
 
 use self::authors::Authors;
 use self::events::EventIndex;
+use self::feed::Feed;
 use self::machine::{Binaries, Machine};
 use self::relay::{Relay, Role};
 use self::removals::RemovalStory;
@@ -188,6 +192,7 @@ struct Simulation {
     backups: Vec<Backup>,
     /// Every event that the operator has imported into the main relay.
     imported: HashSet<EventIndex>,
+    feed: Feed,
     is_guest_allowed: bool,
     /// Whether an injected fault is active, so that events may be rejected and commands may fail.
     has_fault: bool,
@@ -209,6 +214,7 @@ impl Simulation {
             machine: Machine::new(binaries),
             backups: Vec::new(),
             imported: HashSet::new(),
+            feed: Feed::new(seed),
             is_guest_allowed: false,
             has_fault: false,
             addresses: 0,
@@ -254,6 +260,7 @@ impl Simulation {
         let result = first_step(self);
         self.run_steps(steps);
         self.settle();
+        self.check_feed();
         self.check_readers();
         result
     }

@@ -182,6 +182,7 @@ impl Simulation {
             }
         }
         self.remove_old_stores(old);
+        self.feed.on_store_replaced(line, old == OldStore::Intact);
         output.code
     }
 
