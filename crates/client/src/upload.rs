@@ -281,7 +281,7 @@ impl Upload {
                 pending.event.id(),
                 pending.why_sent,
                 UploadOutcome::Protected,
-                None,
+                Some(pending.event),
             );
         }
         self.bytes += pending.event.record_bytes();

@@ -124,6 +124,15 @@ impl<'a> EventRef<'a> {
         self.tags_named(b"-").next().is_some()
     }
 
+    /// Whether this is a protected event in which a relay describes itself, and which therefore has no
+    /// place on another relay: its members and roles (NIP-43), or the profile that zeolite signs.
+    pub fn is_relay_announcement(self) -> bool {
+        let is_own_profile = self.kind() == Kind::METADATA
+            && self.tag_value(b"client") == Some(TagStr::Text(b"zeolite"));
+        self.is_protected()
+            && (is_own_profile || matches!(self.kind().0, 8_000 | 8_001 | 13_534 | 33_534))
+    }
+
     /// Whether this copy is marked by [`Event::unpublished`](crate::Event::unpublished).
     pub fn is_unpublished(self) -> bool {
         self.record[FLAGS_OFFSET] & FLAG_UNPUBLISHED != 0

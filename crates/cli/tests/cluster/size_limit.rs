@@ -163,7 +163,9 @@ fn check_node_replaced_during_a_flood_keeps_the_history(nats: Option<&Nats>, sen
         eventually("it is replicated", || (0..3).all(|it| cluster.ids(it).is_superset(&accepted)));
     }
     let last = note(0, now(), 1_000);
-    cluster[1].client().publish(&last);
+    // The flood has used up the share of this test's IP address.
+    cluster.dir.write_lines("last", std::slice::from_ref(&last));
+    cluster.run(1, "import last");
     eventually("the node has caught up and fits its limit", || {
         cluster.ids(0).contains(&id_of(&last))
             && cluster[0].metric("zeolite_stored_bytes") <= 1 << 20

@@ -299,3 +299,19 @@ fn upload_with_the_switch_fails_while_the_replica_lacks_protected_events() {
     assert_eq!(between("--once --private"), 0);
     store.collect(&format!("{upload} --private"));
 }
+
+#[test]
+fn replica_is_complete_without_the_announcements_of_the_original() {
+    let mut fixture = Fixture::new("");
+    let mut announce = |kind, tags| fixture.people.event(BOB, kind, tags);
+    let announcements = [
+        announce(13_534, json!([["-"]])),
+        announce(8_000, json!([["-"]])),
+        announce(0, json!([["-"], ["client", "zeolite"]])),
+    ];
+    fixture.import(&announcements);
+    let replica = Relay::start(OPEN);
+    let upload = fixture.store.collect(&format!("--from {} --dir up --private", replica.url));
+    assert!(finding(&upload, "protected_there").is_none());
+    assert_eq!(ids_at(&replica.url), ids_of(&fixture.all()));
+}

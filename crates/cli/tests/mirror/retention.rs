@@ -176,10 +176,10 @@ fn load_that_stops_fails_once_and_continues_only_with_full_or_a_higher_limit() {
 
 #[test]
 fn tables_that_begin_together_share_one_quarter() {
-    let history = notes_by_new_authors(40);
+    let (history, now) = (notes_by_new_authors(40), now());
     let upstreams = [10, 11, 12].map(|seed| {
         let (mut factory, upstream) = (Factory::new(seed), Relay::start(""));
-        let note = |seconds| factory.draft(0).at(now() - seconds).padded_to(10_000).build();
+        let note = |seconds| factory.draft(0).at(now - seconds).padded_to(10_000).build();
         publish(&upstream.url, &Vec::from_iter((0..90).map(note)));
         upstream
     });

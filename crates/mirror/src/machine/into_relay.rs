@@ -26,7 +26,7 @@ use super::recent_ids::RecentIds;
 use super::results::evidence::Observation;
 use super::set_check::{SetCheck, SetVerdict};
 use super::transfers::read_back::ReadBack;
-use super::transfers::{IngestQueue, deleted_as_superseded, rejection_label};
+use super::transfers::{IngestQueue, deleted_as_superseded, is_relay_announcement, rejection_label};
 use crate::settings::{Direction, Settings};
 
 /// Consecutive connections without progress that are retried transparently. After that, the machine
@@ -300,8 +300,8 @@ impl DestinationRelay {
             }
             // This cannot occur: only the upstream's downloads use the claim table.
             PeerEvent::Download(DownloadEvent::Settled { .. }) => {}
-            PeerEvent::Upload(UploadEvent::Done { id, outcome: upload, .. }, _) => {
-                self.handle_upload_outcome(id, upload)
+            PeerEvent::Upload(UploadEvent::Done { id, outcome: upload, .. }, event) => {
+                self.handle_upload_outcome(id, upload, event.as_ref())
             }
             PeerEvent::Lookup(event) => self.read_back.handle_lookup(event),
             PeerEvent::Page(event) => match &mut self.query {
@@ -336,7 +336,7 @@ impl DestinationRelay {
         }));
     }
 
-    fn handle_upload_outcome(&mut self, id: EventId, upload: UploadOutcome) {
+    fn handle_upload_outcome(&mut self, id: EventId, upload: UploadOutcome, event: Option<&Event>) {
         self.events.extend(rejection_label(&upload).map(DestinationEvent::Refusal));
         let upload = deleted_as_superseded(upload);
         let blocked = || Outcome::Blocked(Reason::blocked("the relay refuses it"));
@@ -347,6 +347,7 @@ impl DestinationRelay {
             }
             UploadOutcome::Duplicate => Outcome::Duplicate,
             UploadOutcome::Superseded => Outcome::Superseded,
+            UploadOutcome::Protected if is_relay_announcement(event) => blocked(),
             UploadOutcome::Protected => {
                 self.events.push_back(DestinationEvent::Rejected(id, Observation::Protected));
                 blocked()

@@ -18,7 +18,7 @@ pub(super) use self::ingest_queue::{IngestQueue, Origin};
 pub(super) use self::ledger::{Ledger, Mark};
 use self::read_back::ReadBack;
 use self::restore_delivery::{Delivery, SharedDelivery};
-pub(super) use self::uploads::{deleted_as_superseded, rejection_label};
+pub(super) use self::uploads::{deleted_as_superseded, is_relay_announcement, rejection_label};
 use super::limits::{NEAR_FUTURE_S, REJECTED_IDS_MAX};
 use super::peer::claims::Claimant;
 use super::peer::{Capacity, Peer};

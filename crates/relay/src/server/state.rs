@@ -23,7 +23,6 @@ use crate::conn::rate_limits::Clients;
 use crate::conn::registry::Registry;
 use crate::conn::send_buffer::BufferLimits;
 use crate::conn::usage::UsageTracking;
-use crate::data_dir::LOADS_FILE;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::{
     CollectorPacer, Ingest, LoadSource, Loads, NonMemberQuota, Preloader, Queue, ResponseTicket,
@@ -134,9 +133,8 @@ impl AppState {
         let journal = needs_journal.then(|| Arc::new(Journal::open(&store)));
         let retention = policy.current().rules.retention.clone();
         let loads = journal.as_ref().and_then(|journal| journal.open_loads(&retention));
-        if loads.is_none() {
-            // Otherwise `status` would report the loads of a limit that has been removed.
-            let _usually_absent = std::fs::remove_file(store.dir().join(LOADS_FILE));
+        if loads.is_none() && role.is_relay() {
+            Loads::forget(&store);
         }
         let owners = config.admin.pubkeys.iter().filter(|_| config.policy.authors_only);
         let preloader = Preloader::new(Arc::clone(queue), &store, usable_memory::bytes());

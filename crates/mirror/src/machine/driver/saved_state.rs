@@ -131,12 +131,15 @@ impl Machine {
         if state.bytes_max.replace(horizon.bytes_max()) != state.bytes_max {
             self.coverage.mark_changed();
         }
-        let readmits_left_out = is_raised && self.transfers.ledger.count(Mark::OverBudget) > 0;
+        // A new rule may keep events that were left out, which then need no space under the limit.
+        let has_new_rules = earlier_rules.is_some() && earlier_rules != rules;
+        let readmits_left_out =
+            (is_raised || has_new_rules) && self.transfers.ledger.count(Mark::OverBudget) > 0;
         self.transfers.horizon = Some(horizon);
         if readmits_left_out {
             self.context().1.retry(Mark::OverBudget);
         }
-        if readmits_left_out || is_lower || (earlier_rules.is_some() && earlier_rules != rules) {
+        if readmits_left_out || is_lower || has_new_rules {
             self.on_policy_change(true);
         }
     }

@@ -156,7 +156,7 @@ causes! {
     /// `--into` and without `--private`, it uses the key only to write.
     PublicOnly = "public_only", note;
     /// Protected events (NIP-70), which only their authors may publish, were not uploaded. This is a
-    /// failure with `private`.
+    /// failure with `private`. A relay's announcements of its own members (NIP-43) do not count.
     ProtectedThere = "protected_there", failure_with_private;
     /// Events of private kinds were not uploaded. Use `--private` to send them to your own replica.
     PrivateHeldBack = "private_held_back", note;

@@ -164,7 +164,9 @@ impl Transfers {
                 return match outcome {
                     // Whether missing authentication is a failure depends on whether other events get through.
                     UploadOutcome::Barred(_) => None,
-                    UploadOutcome::Protected => Some(Observation::ProtectedThere),
+                    UploadOutcome::Protected => {
+                        (!is_relay_announcement(event)).then_some(Observation::ProtectedThere)
+                    }
                     outcome => Observation::of_upload(id, outcome),
                 };
             }
@@ -294,6 +296,11 @@ impl Transfers {
             }
         }
     }
+}
+
+/// A replica is complete without such an event.
+pub(in crate::machine) fn is_relay_announcement(event: Option<&Event>) -> bool {
+    event.is_some_and(|event| event.view().is_relay_announcement())
 }
 
 /// Maps the rejection of an author-deleted event to `Superseded`, so that it is not a failure.

@@ -210,6 +210,11 @@ impl Loads {
         })
     }
 
+    /// Call this when events are stored without a limit, so that `status` stops reporting old loads.
+    pub(crate) fn forget(store: &Store) {
+        let _usually_absent = std::fs::remove_file(store.dir().join(FILE));
+    }
+
     pub(crate) fn retention(&self) -> &Retention {
         &self.retention
     }

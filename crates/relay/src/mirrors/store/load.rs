@@ -40,7 +40,11 @@ impl MirrorRun {
     /// Call this before queueing events. Returns `None` if the store has no size limit.
     pub(super) fn prepare<'a>(&self, app: &'a AppState, source: &LoadSource) -> Option<&'a Loads> {
         if !self.has_begun.swap(true, Ordering::Relaxed) {
-            app.loads.as_ref()?.begin_run(source, self.since, self.is_full);
+            let Some(loads) = &app.loads else {
+                Loads::forget(&app.store);
+                return None;
+            };
+            loads.begin_run(source, self.since, self.is_full);
         }
         app.prepare_load(source)
     }

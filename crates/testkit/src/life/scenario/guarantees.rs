@@ -273,7 +273,8 @@ impl Scenario {
         let text = self.site.run("status").stdout;
         let is_ok = text.lines().any(|line| line.split_whitespace().eq(["health", "ok"]));
         // These are only warnings, so the health line may still say `ok`.
-        !is_ok || text.contains("history_shrinking") || text.contains("write_budget_spent")
+        let warnings = ["history_shrinking", "write_budget_spent", "size_limit_too_low"];
+        !is_ok || warnings.iter().any(|warning| text.contains(warning))
     }
 
     pub(super) fn record_baseline_problems(&mut self) {
