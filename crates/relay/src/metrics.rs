@@ -5,6 +5,7 @@
 //! set, so no client can create one.
 
 pub(crate) mod activity;
+mod kinds;
 pub(crate) mod problems;
 mod process;
 
@@ -17,6 +18,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder
 use zeolite_proto::{Kind, KindClass, Outcome, Prefix, PrivateKinds};
 
 use self::activity::{Activity, EventArrival};
+use self::kinds::KindCounters;
 use self::problems::{Condition, Problems};
 use crate::system::{clock, log};
 
@@ -81,6 +83,9 @@ series! {
     /// New events accepted. Label `class`, the NIP-01 class of the kind: `regular`, `replaceable`,
     /// `addressable`, `ephemeral`
     events_accepted: ClassCounters = "zeolite_events_accepted_total",
+    /// New events stored, from any source. Label `kind`: the number of one of 30 common kinds, or
+    /// `other`
+    events_stored: KindCounters = "zeolite_events_stored_total",
     /// Events rejected. Label `reason`, the prefix in the `OK` message: `invalid`, `blocked`,
     /// `restricted`, `rate_limited`, `auth_required`, `pow`, `duplicate` (a newer version is stored),
     /// `error`, `other`
@@ -394,6 +399,9 @@ impl Metrics {
         self.outcome_counter(outcome).increment(1);
         if matches!(outcome, Outcome::Stored | Outcome::Ephemeral) {
             self.class_counter(receipt.kind).increment(1);
+            if matches!(outcome, Outcome::Stored) {
+                self.events_stored.of(receipt.kind).increment(1);
+            }
         } else if let Err(reason) = outcome.clone().to_ok() {
             self.rejection_counter(reason.prefix).increment(1);
         }

@@ -93,7 +93,8 @@ fn mirror_loses_no_event_that_waits_for_the_plugin_at_a_reload_or_a_stop() {
         site.0
             .write("gated.sh", format!("until [ -e open ]; do sleep 0.05; done\n{PLUGIN_SCRIPT}"));
         let mut relay = serve(&site);
-        eventually("events wait", || relay.metric("zeolite_events_received_total") > 0);
+        let received = r#"zeolite_mirror_events_total{mirror="m",outcome="received"}"#;
+        eventually("events wait", || relay.find_metric(received) > Some(0));
         if command == "stop" {
             relay.signal("TERM");
             assert!(relay.wait().success());

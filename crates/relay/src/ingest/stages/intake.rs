@@ -154,7 +154,6 @@ impl Ingest {
             let part = std::mem::replace(&mut events, rest);
             let cost_bytes: usize = part.iter().map(|event| self.cost_bytes(event.view())).sum();
             let permit = acquire(&self.permits, cost_bytes.min(INGEST_BYTES_MAX / 2)).await;
-            self.metrics.events_received.increment(part.len() as u64);
             let verification = verification.select(start..start + part.len());
             start += part.len();
             let upstream = Arc::clone(upstream);
