@@ -52,7 +52,7 @@ class Relay(ABC):
                 for event in batch:
                     client.send("EVENT", event)
                 answers = [client.receive("OK") for _ in batch]
-            for _, event_id, is_accepted, text in answers:
+            for _, event_id, is_accepted, text, *_ in answers:
                 if is_accepted:
                     del waiting[event_id]
                 elif text.startswith("rate-limited:"):

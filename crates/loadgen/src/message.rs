@@ -37,10 +37,8 @@ impl<'a> Message<'a> {
     fn read(text: &'a str) -> Option<Self> {
         let (verb, rest) = next_string(text)?;
         let (sub, rest) = next_string(rest).unwrap_or_default();
-        let string = |at: usize| {
-            let items: Vec<Value> = serde_json::from_str(text).ok()?;
-            Some(items.get(at)?.as_str()?.to_owned())
-        };
+        let element = |at| serde_json::from_str::<Vec<Value>>(text).ok()?.into_iter().nth(at);
+        let string = |at: usize| Some(element(at)?.as_str()?.to_owned());
         Some(match verb {
             "EVENT" => {
                 let start = rest.bytes().position(|byte| byte == b'{')?;
@@ -52,9 +50,12 @@ impl<'a> Message<'a> {
                 Self::Event(sub, EventId::from_hex(id).ok()?, event)
             }
             "OK" => {
-                let (_, id, accepted, reason): (&str, &str, bool, String) =
-                    serde_json::from_str(text).ok()?;
-                Self::Ok(EventId::from_hex(id).ok()?, accepted, reason)
+                // A rate limit adds the time to wait (NIP-01), so there may be five elements.
+                let (accepted, reason) = match serde_json::from_str::<(&str, &str, _, _)>(text) {
+                    Ok((_, _, accepted, reason)) => (accepted, reason),
+                    Err(_) => (element(2)?.as_bool()?, string(3)?),
+                };
+                Self::Ok(EventId::from_hex(sub).ok()?, accepted, reason)
             }
             "EOSE" => Self::Eose(sub),
             "CLOSED" | "NEG-ERR" => Self::Closed(sub, string(2)?),
@@ -91,6 +92,7 @@ mod tests {
             (format!(r#"["EVENT", "s", {event}]"#), Message::Event("s", id, &event)),
             (format!(r#"["OK","{hex}",true,""]"#), Message::Ok(id, true, String::new())),
             (format!(r#"["OK", "{hex}", false, "\"x\""]"#), Message::Ok(id, false, "\"x\"".into())),
+            (format!(r#"["OK","{hex}",false,"x","250"]"#), Message::Ok(id, false, "x".into())),
             (r#"["EOSE","s",["finish"]]"#.into(), Message::Eose("s")),
             (r#"["CLOSED","s","error: x"]"#.into(), Message::Closed("s", "error: x".into())),
             (r#"["NEG-ERR","n","blocked: x",9]"#.into(), Message::Closed("n", "blocked: x".into())),

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::num::NonZeroU32;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -70,6 +72,9 @@ pub struct Reason {
     /// The limit of the local store that rejected the event, if any. It is never sent or saved.
     #[serde(skip)]
     pub limit: Option<StorageLimit>,
+    /// How long a rate-limited client should wait, which follows the message in an `OK` or `CLOSED`.
+    #[serde(skip)]
+    pub wait_ms: Option<NonZeroU32>,
 }
 
 impl Reason {
@@ -80,23 +85,33 @@ impl Reason {
 
     /// Creates a reason from a static or owned message.
     pub fn new(prefix: Prefix, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { prefix, text: text.into(), limit: None }
+        Self { prefix, text: text.into(), limit: None, wait_ms: None }
     }
 
     /// Like [`Self::new`], for constants.
     pub const fn fixed(prefix: Prefix, text: &'static str) -> Self {
-        Self { prefix, text: Cow::Borrowed(text), limit: None }
+        Self { prefix, text: Cow::Borrowed(text), limit: None, wait_ms: None }
     }
 
     /// Like [`Self::fixed`], for a rejection by a storage limit.
     pub const fn of_limit(limit: StorageLimit, prefix: Prefix, text: &'static str) -> Self {
-        Self { prefix, text: Cow::Borrowed(text), limit: Some(limit) }
+        Self { prefix, text: Cow::Borrowed(text), limit: Some(limit), wait_ms: None }
     }
 
     /// Attributes a rejection to a storage limit.
     #[must_use]
     pub fn due_to(self, limit: StorageLimit) -> Self {
         Self { limit: Some(limit), ..self }
+    }
+
+    /// Creates a `rate-limited:` reason with the time to wait (NIP-01), rounded up to milliseconds.
+    /// A wait of zero or of many weeks is left out.
+    pub fn rate_limited(text: &'static str, wait: Duration) -> Self {
+        let wait_ms = u32::try_from(wait.as_nanos().div_ceil(1_000_000)).ok();
+        Self {
+            wait_ms: wait_ms.and_then(NonZeroU32::new),
+            ..Self::fixed(Prefix::RateLimited, text)
+        }
     }
 
     /// Creates an `invalid:` reason.

@@ -47,7 +47,7 @@ impl RelayMsg<'_> {
                 out.extend_from_slice(if outcome.is_ok() { b",true" } else { b",false" });
                 match outcome {
                     Ok(None) => out.extend_from_slice(b",\"\""),
-                    Ok(Some(reason)) | Err(reason) => push_reason(reason, out),
+                    Ok(Some(reason)) | Err(reason) => push_reason_and_wait(reason, out),
                 }
             }
             Self::Eose(sub, hint) => {
@@ -60,7 +60,7 @@ impl RelayMsg<'_> {
             }
             Self::Closed(sub, reason) => {
                 push_message_start("CLOSED", sub, out);
-                push_reason(reason, out);
+                push_reason_and_wait(reason, out);
             }
             Self::Notice(text) => push_message_start("NOTICE", text, out),
             Self::Auth(challenge) => push_message_start("AUTH", challenge, out),
@@ -96,6 +96,13 @@ fn push_reason(reason: &Reason, out: &mut Vec<u8>) {
     out.push(b',');
     // Same output as `Reason`'s `Display`, but several times faster.
     push_json_string(&[reason.prefix.as_str(), ": ", &reason.text].concat(), out);
+}
+
+fn push_reason_and_wait(reason: &Reason, out: &mut Vec<u8>) {
+    push_reason(reason, out);
+    if let Some(wait_ms) = reason.wait_ms {
+        out.extend_from_slice(format!(",\"{wait_ms}\"").as_bytes());
+    }
 }
 
 fn push_message_start(verb: &str, text: &str, out: &mut Vec<u8>) {

@@ -110,7 +110,7 @@ impl Admin {
         // Reject even valid codes here, or the rate limit would not slow down guessing.
         if !self.app.wrong_codes.has_room(address) {
             let text = "too many wrong codes from your address; try again in a minute";
-            return Err(Reason::new(Prefix::RateLimited, text));
+            return Err(Reason::rate_limited(text, self.app.wrong_codes.wait(address)));
         }
         let policy = Arc::clone(&self.app.policy.current());
         let now_ms = clock::now_ms();

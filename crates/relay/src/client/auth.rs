@@ -8,7 +8,6 @@ use zeolite_policy::query_cost;
 use zeolite_proto::{Event, RelayMsg, Viewer};
 use zeolite_session::Input;
 
-use super::dispatch::rate_limited_reason;
 use super::{ConnReader, StopReason};
 use crate::conn::rate_limits::Resource;
 use crate::limits::AUTHS_PER_EVENT_TOKEN;
@@ -29,7 +28,7 @@ impl ConnReader<'_> {
             return self
                 .conn
                 .send_buffer
-                .reply(&RelayMsg::Ok(&id.to_string(), Err(rate_limited_reason())));
+                .reply(&RelayMsg::Ok(&id.to_string(), Err(self.state.rejection())));
         }
         let is_signed = has_valid_signature(&event);
         if is_additional_key

@@ -91,7 +91,7 @@ impl ConnReader<'_> {
         }
         let Blame::Event(id) = Blame::find(text) else { return false };
         self.conn.usage.events.fetch_add(1, Ordering::Relaxed);
-        self.reject_event(&id, rate_limited_reason(), input);
+        self.reject_event(&id, self.state.rejection(), input);
         true
     }
 
@@ -207,7 +207,7 @@ impl ConnReader<'_> {
                 let judged = if is_paid {
                     self.check_write_policy(event.view())
                 } else {
-                    Err(rate_limited_reason())
+                    Err(self.state.rejection())
                 };
                 if let Err(reason) = judged {
                     self.reject_event(&event.view().id().to_string(), reason, input);
@@ -263,7 +263,7 @@ impl ConnReader<'_> {
         let is_paid = self.limiter().try_charge_query(query_cost(&filters));
         let subscription = self.subscribe(key, sub, filters);
         if !is_paid {
-            return subscription.end_with(rate_limited_reason());
+            return subscription.end_with(self.state.rejection());
         }
         if self.admin.has_invitations()
             && subscription.filters.iter().any(requests_invitation)
@@ -282,7 +282,7 @@ impl ConnReader<'_> {
             return self
                 .conn
                 .send_buffer
-                .reply(&RelayMsg::Closed(sub.as_str(), rate_limited_reason()));
+                .reply(&RelayMsg::Closed(sub.as_str(), self.state.rejection()));
         }
         self.app.metrics.jobs.count.increment(1);
         self.start_job(Job::count(self.conn, sub, filters)).await;
@@ -321,7 +321,7 @@ impl ConnReader<'_> {
         let is_paid = self.limiter().try_charge_query(cost + ranges_cost(ranges));
         let Some(open) = self.reconciliations.iter().find(|one| one.key == key) else { return };
         if !is_paid {
-            return open.end_with(rate_limited_reason(), None);
+            return open.end_with(self.state.rejection(), None);
         }
         self.app.metrics.jobs.reconcile.increment(1);
         self.start_job(Job::Reconcile(ReconcileJob::new(Arc::clone(open), message))).await;
@@ -338,10 +338,6 @@ impl ConnReader<'_> {
         self.app.metrics.subscriptions.decrement(1.0);
         Some(subscription)
     }
-}
-
-pub(super) fn rate_limited_reason() -> Reason {
-    Reason::new(Prefix::RateLimited, "you are sending too fast; slow down")
 }
 
 fn text_of(input: Input<'_>) -> Option<&str> {

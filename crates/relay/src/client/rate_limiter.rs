@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use metrics::Counter;
+use zeolite_proto::Reason;
 
 use crate::conn::rate_limits::{ClientQuota, Resource};
 use crate::limits::{OVER_BUDGET_PAUSE_JITTER, OVER_BUDGET_PAUSE_MAX, REJECTIONS_PER_PAUSE};
@@ -22,6 +23,8 @@ pub(super) struct LimiterState {
     /// Rejections since the last pause.
     rejections: u16,
     pause_ms: u16,
+    /// When the message that was last rejected would be accepted, or 0 if never.
+    wait_ms: u32,
     /// Whether the current `EVENT` message has already been charged.
     pub(super) is_event_charged: bool,
 }
@@ -41,6 +44,12 @@ pub(super) enum ReadBacklog {
 }
 
 impl LimiterState {
+    /// The reason to send for the charge that has just failed.
+    pub(super) fn rejection(&self) -> Reason {
+        let wait = Duration::from_millis(self.wait_ms.into());
+        Reason::rate_limited("you are sending too fast; slow down", wait)
+    }
+
     /// How long to stop reading, if a pause is due. After a rejection, it is due at the end of the
     /// current read, or sooner if rejections pile up.
     pub(super) fn pause(&mut self, backlog: ReadBacklog) -> Option<Duration> {
@@ -86,6 +95,7 @@ impl RateLimiter<'_> {
         let Some(Err(wait)) = paid else { return true };
         counter.increment(1);
         self.state.rejections = self.state.rejections.saturating_add(1);
+        self.state.wait_ms = u32::try_from(wait.as_millis() + 1).unwrap_or(0);
         let pause_ms = wait.min(OVER_BUDGET_PAUSE_MAX).as_millis().max(1);
         self.state.pause_ms = u16::try_from(pause_ms).expect("the longest pause is under a minute");
         false

@@ -97,9 +97,10 @@ impl ConnReader<'_> {
         if !is_short || !(is_by_or_to_member || may_be_unknown) {
             return Err(members_only_rejection(protocol));
         }
-        if !self.app.unknown_signer_messages.pay(self.conn.rate_limit_key()) {
+        let (limiter, client) = (&self.app.unknown_signer_messages, self.conn.rate_limit_key());
+        if !limiter.pay(client) {
             let text = "too many messages between signers that are not members; slow down";
-            return Err(Reason::new(Prefix::RateLimited, text));
+            return Err(Reason::rate_limited(text, limiter.wait(client)));
         }
         Ok(())
     }

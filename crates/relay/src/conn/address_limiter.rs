@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use zeolite_policy::TokenBucket;
@@ -42,6 +42,17 @@ impl AddressLimiter {
         let mut buckets = self.buckets.lock();
         let group = table_key(&buckets, address);
         self.take(buckets.entry(group).or_default())
+    }
+
+    /// The time until an IP address that is over its limit has another use.
+    pub(crate) fn wait(&self, address: IpAddr) -> Duration {
+        if self.per_min == 0 {
+            return Duration::MAX;
+        }
+        let buckets = self.buckets.lock();
+        let mut copy = buckets.get(&table_key(&buckets, address)).copied().unwrap_or_default();
+        let burst = TOKENS_PER_ATTEMPT * self.per_min;
+        copy.charge(self.start.elapsed(), TOKENS_PER_ATTEMPT, self.per_min, burst)
     }
 
     /// Drops the buckets that have refilled completely. Call periodically.

@@ -225,15 +225,29 @@ impl ClientQuota {
             let Some(per_s) = per_s else { continue };
             let mut budget = bucket.lock();
             let before = *budget;
-            if let Err(wait) = budget.take(self.shared.start.elapsed(), cost, per_s, burst) {
+            if budget.take(self.shared.start.elapsed(), cost, per_s, burst).is_err() {
                 if let Some((per_conn, before)) = paid {
                     *per_conn.lock() = before;
                 }
-                return Err(wait);
+                drop(budget);
+                return Err(self.wait_for(resource, cost));
             }
             paid = Some((bucket, before));
         }
         Ok(())
+    }
+
+    /// The time until both buckets hold `cost` tokens. [`Duration::MAX`] if one is too small for that.
+    fn wait_for(&self, resource: Resource, cost: u64) -> Duration {
+        let waits = self.buckets(resource).map(|(per_s, burst, bucket)| match per_s {
+            None => Duration::ZERO,
+            Some(_) if cost > burst => Duration::MAX,
+            Some(per_s) => {
+                let mut copy = *bucket.lock();
+                copy.charge(self.shared.start.elapsed(), cost, per_s, burst)
+            }
+        });
+        waits.into_iter().max().unwrap_or_default()
     }
 
     /// The `(rate, burst, bucket)` of the connection, then of its IP address. A rate of `None`
