@@ -12,6 +12,7 @@ pub(crate) mod log;
 pub(crate) mod rate_limits;
 pub(crate) mod recent_activity;
 pub(crate) mod registry;
+pub(crate) mod rejected_events;
 pub(crate) mod rejections;
 pub(crate) mod send_buffer;
 pub(crate) mod send_limit;

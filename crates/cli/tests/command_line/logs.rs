@@ -27,7 +27,7 @@ fn log_after_disconnects(relay: &RelayProcess, connections: usize) -> String {
 }
 
 #[test]
-fn rejections_at_every_stage_are_logged_with_ip_author_kind_and_reason() {
+fn rejections_at_every_stage_are_logged_with_ip_author_kind_reason_and_id() {
     let dir = test_dir();
     let relay = dir.serve("db --set clients.trusted_proxies=127.0.0.1 --set policy.kinds_denied=7");
     let mut factory = Factory::new(1);
@@ -38,7 +38,8 @@ fn rejections_at_every_stage_are_logged_with_ip_author_kind_and_reason() {
     let lines = events.map(|event| {
         let (_, reason) = client.try_publish(&event).unwrap();
         let (author, kind) = (factory.pubkey(0), &event["kind"]);
-        format!("event refused client=203.0.113.7 author={author} kind={kind} reason={reason:?}\n")
+        let fields = format!("author={author} kind={kind} reason={reason:?} id={}", id_of(&event));
+        format!("event refused client=203.0.113.7 {fields}\n")
     });
     drop(client);
     let log = log_after_disconnects(&relay, 1);

@@ -16,6 +16,7 @@ use zeolite_session::{Effect, Input, NegKey, SubKey};
 
 use super::membership::requests_invitation;
 use super::{ConnReader, StopReason};
+use crate::conn::rejected_events::EventClaims;
 use crate::ingest::{PolicyVersion, ReceivedEvent};
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::ReconcileJob;
@@ -235,7 +236,7 @@ impl ConnReader<'_> {
     }
 
     pub(super) fn reject_event(&self, id: &str, reason: Reason, input: Input<'_>) {
-        self.conn.log_rejection(&reason, || author_and_kind(input));
+        self.conn.on_rejected(claims_in(id, input), &reason);
         self.app.metrics.record_early_rejection(reason.prefix);
         if reason.prefix == Prefix::AuthRequired {
             self.conn.challenge();
@@ -345,6 +346,27 @@ fn text_of(input: Input<'_>) -> Option<&str> {
         Input::Text(text) => Some(text),
         Input::Binary(bytes) => std::str::from_utf8(bytes).ok(),
         _ => None,
+    }
+}
+
+/// What a rejected message says about its event. This searches the text instead of parsing it, so it
+/// is cheap enough for a flood, and also works for a malformed event.
+fn claims_in(id: &str, input: Input<'_>) -> EventClaims {
+    let text = text_of(input).unwrap_or_default();
+    // Quotes inside a string are escaped, so only a field's name can match.
+    let value_of = |quoted_name: &str| {
+        let mut rests = text.split(quoted_name).skip(1);
+        let value = rests.find_map(|rest| rest.trim_start().strip_prefix(':'))?;
+        value
+            .trim_start()
+            .trim_start_matches('"')
+            .split(|c: char| !c.is_ascii_alphanumeric())
+            .next()
+    };
+    EventClaims {
+        id: id.parse().ok(),
+        author: value_of("\"pubkey\"").and_then(|hex| hex.parse().ok()),
+        kind: value_of("\"kind\"").and_then(|digits| digits.parse().ok()).map(Kind),
     }
 }
 

@@ -14,6 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ use zeolite_policy::client_group;
 use zeolite_proto::{EventId, Filter, Kind, PubKey, Reason};
 
 use crate::conn::Conn;
+use crate::conn::rejected_events::{EventClaims, Sender};
 use crate::limits::{
     LOG_FILTER_VALUES_MAX, LOG_FILTERS_CHARS_MAX, LOG_LINES_MAX, LOG_LINES_PER_IP_MAX,
     LOG_TEXT_CHARS_MAX,
@@ -36,6 +38,7 @@ static DISCONNECT_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new(
 static EPHEMERAL_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 static HANDSHAKE_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 static SLOW_REQUEST_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
+static MIRROR_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 static REJECTION_LOG_LIMITER: Mutex<LineLimiter> = Mutex::new(LineLimiter::new());
 
 /// The handshake headers that identify the client's app. They can be forged.
@@ -81,23 +84,11 @@ impl Conn {
         }
     }
 
-    /// `event` is called only if a line is written. It returns `None` for a malformed event.
-    pub(crate) fn log_rejection(
-        &self,
-        reason: &Reason,
-        event: impl FnOnce() -> Option<(PubKey, Kind)>,
-    ) {
+    pub(super) fn log_rejection(&self, claims: EventClaims, reason: &Reason) {
         if tracing::enabled!(Level::INFO)
             && REJECTION_LOG_LIMITER.lock().allows(self.client.address)
         {
-            let (author, kind) = event().unzip();
-            tracing::info!(
-                client = %self.client.address.to_canonical(),
-                author = author.map(display),
-                kind = kind.map(|kind| kind.0),
-                reason = shorten(&reason.to_string()),
-                "event refused"
-            );
+            write_rejection(Some(self.client.address), None, claims, reason);
         }
     }
 
@@ -137,6 +128,33 @@ impl Conn {
     }
 }
 
+pub(super) fn log_mirror_rejection(upstream: &Arc<str>, claims: EventClaims, reason: &Reason) {
+    if tracing::enabled!(Level::INFO)
+        && MIRROR_LOG_LIMITER.lock().allows_sender(Sender::Upstream(Arc::clone(upstream)))
+    {
+        write_rejection(None, Some(upstream), claims, reason);
+    }
+}
+
+fn write_rejection(
+    client: Option<IpAddr>,
+    upstream: Option<&str>,
+    claims: EventClaims,
+    reason: &Reason,
+) {
+    // The fail2ban filter expects both of these or neither, and then the reason.
+    let (author, kind) = claims.author.zip(claims.kind).unzip();
+    tracing::info!(
+        client = client.map(|address| display(address.to_canonical())),
+        upstream,
+        author = author.map(display),
+        kind = kind.map(|kind| kind.0),
+        reason = shorten(&reason.to_string()),
+        id = claims.id.map(display),
+        "event refused"
+    );
+}
+
 /// `peer` is the IP address of the TCP peer, which differs from `client` behind a proxy.
 pub(crate) fn log_failed_handshake(client: IpAddr, peer: IpAddr, cause: &str) {
     if tracing::enabled!(Level::INFO) && HANDSHAKE_LOG_LIMITER.lock().allows(client) {
@@ -174,18 +192,20 @@ pub(crate) fn shorten(text: &str) -> String {
 
 /// Resets the log rate limits, and logs how many lines were suppressed.
 pub(crate) fn reset_rate_limits() {
-    let [connections, refusals, ephemerals, requests, handshakes] = [
+    let [connections, refusals, mirrored, ephemerals, requests, handshakes] = [
         &DISCONNECT_LOG_LIMITER,
         &REJECTION_LOG_LIMITER,
+        &MIRROR_LOG_LIMITER,
         &EPHEMERAL_LOG_LIMITER,
         &SLOW_REQUEST_LOG_LIMITER,
         &HANDSHAKE_LOG_LIMITER,
     ]
     .map(|limiter| std::mem::replace(&mut *limiter.lock(), LineLimiter::new()).skipped);
-    if connections + refusals + ephemerals + requests + handshakes > 0 {
+    if connections + refusals + mirrored + ephemerals + requests + handshakes > 0 {
         tracing::info!(
             connections,
             refusals,
+            mirrored,
             ephemerals,
             requests,
             handshakes,
@@ -194,23 +214,27 @@ pub(crate) fn reset_rate_limits() {
     }
 }
 
-/// Limits the log lines per period, both per IP address and in total.
+/// Limits the log lines per period, both per IP address or upstream and in total.
 struct LineLimiter {
     written: usize,
-    written_by_client: BTreeMap<IpAddr, usize>,
+    written_by_sender: BTreeMap<Sender, usize>,
     skipped: u64,
 }
 
 impl LineLimiter {
     const fn new() -> Self {
-        Self { written: 0, written_by_client: BTreeMap::new(), skipped: 0 }
+        Self { written: 0, written_by_sender: BTreeMap::new(), skipped: 0 }
     }
 
     fn allows(&mut self, client: IpAddr) -> bool {
+        self.allows_sender(Sender::Client(client_group(client)))
+    }
+
+    fn allows_sender(&mut self, sender: Sender) -> bool {
         if self.written < LOG_LINES_MAX {
-            let of_client = self.written_by_client.entry(client_group(client)).or_default();
-            if *of_client < LOG_LINES_PER_IP_MAX {
-                *of_client += 1;
+            let of_sender = self.written_by_sender.entry(sender).or_default();
+            if *of_sender < LOG_LINES_PER_IP_MAX {
+                *of_sender += 1;
                 self.written += 1;
                 return true;
             }
@@ -240,6 +264,6 @@ mod tests {
         let of_others = (2..5_002).filter(|client| allows(*client)).count();
         assert_eq!(of_others, LOG_LINES_MAX - LOG_LINES_PER_IP_MAX);
         assert_eq!(limiter.skipped, 10_000 - LOG_LINES_MAX as u64);
-        assert!(limiter.written_by_client.len() <= LOG_LINES_MAX);
+        assert!(limiter.written_by_sender.len() <= LOG_LINES_MAX);
     }
 }

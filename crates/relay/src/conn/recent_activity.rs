@@ -1,5 +1,5 @@
-//! Recent activity per IP address, including closed connections: resource usage and stored events.
-//! Both are held in bounded memory, survive a reload, and are never persisted.
+//! Recent activity per IP address, including closed connections: resource usage, and stored and
+//! rejected events. All are held in bounded memory, survive a reload, and are never persisted.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
@@ -8,8 +8,9 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use zeolite_policy::client_group;
-use zeolite_proto::{EventId, Timestamp};
+use zeolite_proto::{EventId, PubKey, Timestamp};
 
+use super::rejected_events::RejectedEvents;
 use crate::limits::{
     RECENT_ADDRESSES_MAX, RECENT_EVENT_TTL_S, RECENT_EVENTS_MAX, USAGE_PERIOD_S,
     USAGE_WINDOW_PERIODS,
@@ -66,6 +67,7 @@ type UsageByPeriod = [UsageCounts; USAGE_WINDOW_PERIODS];
 #[derive(Clone, Copy)]
 pub(crate) struct RecentEvent {
     pub(crate) id: EventId,
+    pub(crate) author: KeyPrefix,
     pub(crate) address: IpAddr,
     pub(crate) arrived: Timestamp,
     /// The previous version, if this event replaced one.
@@ -81,6 +83,13 @@ pub(crate) fn id_prefix(id: &EventId) -> IdPrefix {
     std::array::from_fn(|at| id.0[at])
 }
 
+/// The start of a key, which rules out most events without a lookup in the store.
+pub(crate) type KeyPrefix = [u8; 4];
+
+pub(crate) fn key_prefix(key: &PubKey) -> KeyPrefix {
+    std::array::from_fn(|at| key.0[at])
+}
+
 pub(crate) struct RecentClients {
     start: Instant,
     /// The number of the current period, counted from `start`.
@@ -89,6 +98,7 @@ pub(crate) struct RecentClients {
     usage: Mutex<HashMap<IpAddr, UsageByPeriod>>,
     /// Recently stored events, oldest first.
     events: Mutex<VecDeque<RecentEvent>>,
+    pub(crate) rejected: RejectedEvents,
 }
 
 impl Default for RecentClients {
@@ -98,6 +108,7 @@ impl Default for RecentClients {
             period: AtomicU64::new(0),
             usage: Mutex::default(),
             events: Mutex::default(),
+            rejected: RejectedEvents::default(),
         }
     }
 }
@@ -152,6 +163,9 @@ impl RecentClients {
         drop(events);
         let period = now.duration_since(self.start).as_secs() / USAGE_PERIOD_S;
         let passed = period.saturating_sub(self.period.swap(period, Ordering::Relaxed));
+        if passed > 0 {
+            self.rejected.forget_before(steady.saturating_sub(RECENT_EVENT_TTL_S - USAGE_PERIOD_S));
+        }
         for _ in 0..USAGE_WINDOW_PERIODS.min(passed as usize) {
             self.usage.lock().retain(|_, periods| {
                 periods.rotate_right(1);
@@ -182,6 +196,7 @@ mod tests {
     fn recent_event(number: u8) -> RecentEvent {
         RecentEvent {
             id: EventId([number; 32]),
+            author: [number; 4],
             address: ADDRESS,
             arrived: Timestamp(0),
             replaced: None,

@@ -13,6 +13,7 @@ use super::checks::recheck::PolicyVersion;
 use super::stages::queue::InFlight;
 use super::stages::replicate::HeldResponse;
 use super::throttle::loads::LoadSource;
+use crate::conn::rejected_events::{EventClaims, SHADOW_BLOCKED};
 use crate::conn::send_buffer::Flush;
 use crate::conn::{Conn, ConnId, SignatureStreak};
 use crate::data_dir::non_member_file::SenderGroup;
@@ -468,10 +469,14 @@ impl Response {
             }
             outcome => outcome.clone(),
         };
-        let log =
-            |reason: &_| conn.log_rejection(reason, || Some((origin.author, origin.receipt.kind)));
+        let log = |reason: &_| {
+            conn.on_rejected(
+                EventClaims::new(origin.id, origin.author, origin.receipt.kind),
+                reason,
+            )
+        };
         if outcome == Outcome::ShadowBlocked {
-            log(&Reason::blocked("dropped silently by the write policy plugin"));
+            log(&SHADOW_BLOCKED);
         }
         let ok = outcome.to_ok().inspect_err(log);
         let mut digits = [0; 64];

@@ -187,6 +187,8 @@ impl MirroredStore {
             submitted = lease.revoked.run_until_cancelled(submitting).await;
         }
         let count = events.len();
+        let recent = Arc::clone(&self.inherited.recent_clients);
+        let upstream = Arc::clone(&self.upstream);
         async move {
             let Some(SubmittedBatch { rejections, queued_outcomes, import }) = submitted else {
                 return vec![Outcome::Failed; count];
@@ -194,7 +196,9 @@ impl MirroredStore {
             // If the outcomes never arrive, report the queued events as failed.
             let queued_outcomes = queued_outcomes.all().await.unwrap_or_default();
             drop(import);
-            merge_outcomes(rejections, queued_outcomes)
+            let outcomes = merge_outcomes(rejections, queued_outcomes);
+            recent.rejected.add_mirrored(upstream.url(), events.iter().zip(&outcomes));
+            outcomes
         }
     }
 

@@ -28,7 +28,7 @@ use self::file_growth::FileGrowth;
 use super::commit::CommitterInput;
 use super::replicate::Replication;
 use super::verify::{CheckedBatch, Verifiers, VerifyOutcome};
-use crate::conn::recent_activity::{RecentClients, RecentEvent, id_prefix};
+use crate::conn::recent_activity::{RecentClients, RecentEvent, id_prefix, key_prefix};
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::tombstones::TombstoneLog;
 use crate::ingest::checks::membership::MembershipCheck;
@@ -215,6 +215,7 @@ impl AdmitterStage {
             let replacement = found.insert(find_replacement(&self.verifiers.store));
             candidate.sent = Some(RecentEvent {
                 id: origin.id,
+                author: key_prefix(&origin.author),
                 address: conn.client.address,
                 arrived: batch.began,
                 replaced: replacement.as_ref().and_then(|it| it.previous.as_ref()).map(id_prefix),

@@ -32,6 +32,9 @@ impl MirroredStore {
                 Some(plugin) => plugin.judge(part, self.upstream.url()).await,
                 None => vec![None; part.len()],
             };
+            let rejected = part.iter().zip(&rejections);
+            let rejected = rejected.filter_map(|(event, outcome)| Some((event, outcome.as_ref()?)));
+            self.inherited.recent_clients.rejected.add_mirrored(self.upstream.url(), rejected);
             let mut accepted = Vec::with_capacity(part.len());
             for (event, rejection) in part.iter().zip(&rejections) {
                 if rejection.is_none() {
