@@ -48,6 +48,24 @@ test('a link leads to the URL that was written, or stays text', async t => {
   })
 })
 
+test('emoji, markup, direction marks and text without spaces never become part of a link', async t => {
+  const [host, url] = ['https://example.com', 'https://example.com/a']
+  const cases = [
+    ...['🙂', '.🙂', '❤️!', '👨‍👩‍👧', '™', '\u200e', '\u200f.', '\u061c', '\u202c', '\u2069'].map(end => [`${host}${end} ${url}${end}`, [host, url]]),
+    ...['**', '*', '***', '_', '__', '~~', '||', '`'].map(mark => [`${mark}${url}${mark}, ${mark}see ${host}${mark}`, [url, host]]),
+    ...['です', '.です', '입니다', '上的', '🙂x', '\u2069x', '\u200e.evil.example', '**x'].map(end => [`${host}${end} ${url}${end}`, []]),
+    [`${host}это ${host}é/a`, []],
+    ...['https://пример.рф/путь', 'https://a.example/café', 'https://a.example/?q=a*', 'https://a.example/web/*/x'].map(whole => [`*2* * 3 ${whole}`, [whole]]),
+  ]
+  const relay = await startRelay(t)
+  await relay.import(notesOf(cases.map(([text]) => text)))
+  await visit(relay, {}, async tab => {
+    await showAll(tab, cases.length)
+    const links = await linksByRow(tab.page, '#results')
+    assert.deepEqual(cases.map(([text], at) => [text, links[at]]), cases)
+  })
+})
+
 test('wherever the cut falls in a link, the link is whole or absent, and shows its whole host', async t => {
   const url = 'https://bank.example.evil.example/a_(b)'
   const texts = Array.from({ length: url.length + 3 }, (_, inside) => `${'w'.repeat(800 - inside)} ${url} and more`)

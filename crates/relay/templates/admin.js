@@ -99,10 +99,12 @@ function banButtons(event) {
 }
 
 function authorButtons(pubkey) {
-  const showEvents = () => {
+  const showEvents = () => attempt(async () => {
+    // An admin request does not log the socket in. The console explains any other refusal.
+    await readWithLogin({ authors: [pubkey], limit: 0 }).catch(error => error.prefix || Promise.reject(error))
     runFilter(`{"authors": ["${toBech32('npub', pubkey)}"], "limit": 20}`)
     $('filter').focus()
-  }
+  })
   return [button('Show events', showEvents), banAuthorButton(pubkey)]
 }
 

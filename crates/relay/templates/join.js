@@ -106,6 +106,16 @@ function forgetInviteCode() {
   history.replaceState(null, '', location.pathname)
 }
 
+/** The invitation was scrolled to its last button, which is the wrong place in the ordinary page. */
+function showRelayPage() {
+  forgetInviteCode()
+  showInvitation()
+  const heading = document.getElementById('newest') ?? $('main')
+  heading.tabIndex = -1
+  heading.focus({ preventScroll: true })
+  heading.scrollIntoView()
+}
+
 /** @param {string} reason The relay's answer to the request. */
 function showWelcome(reason) {
   $('join-result').textContent = reason.startsWith('duplicate:') ? 'You are already a member' : 'Welcome! You are a member'
@@ -163,10 +173,6 @@ async function join(signer) {
 
 $('join-button').onclick = () => join('any')
 $('join-remote').onclick = () => join('remote')
-$('join-leave').onclick = showInvitation
-$('join-skip').onclick = () => {
-  forgetInviteCode()
-  showInvitation()
-}
+$('join-leave').onclick = $('join-skip').onclick = showRelayPage
 addEventListener('hashchange', showInvitation)
 showInvitation()

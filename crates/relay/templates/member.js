@@ -1,7 +1,7 @@
 // What a member can do on the page: log in to read the newest notes, and leave (NIP-43).
 
 /// <reference path="./page.d.ts" />
-/* global $, announceChange, authenticate, deniesAccess, disconnect, followNotes, publish, showStatus, sign, storedEvents */
+/* global $, abortQuery, announceChange, authenticate, deniesAccess, disconnect, followNotes, publish, showStatus, sign, storedEvents */
 
 /** Notes, and the chat messages and threads that Flotilla writes. */
 const MEMBERS_NOTES = { kinds: [1, 9, 11], limit: 20 }
@@ -44,6 +44,8 @@ async function readAsMember() {
   const refusal = await followNotes(MEMBERS_NOTES)
   $('member-login').hidden = false
   if (refusal.prefix === 'auth-required') throw new Error('The connection was interrupted. Log in again.')
+  // The console may still show private events, and would not get its own refusal after the disconnect.
+  abortQuery(refusal)
   // A connection takes only a few logins.
   disconnect()
   throw new Error(NO_MEMBER)

@@ -85,6 +85,10 @@ declare function refreshNames(container: HTMLElement): void
 declare function shortTime(seconds: number): string
 declare function showStatus(line: HTMLElement, message: string | Node | Error): void
 
+// visitor.js
+
+declare function abortQuery(error: RelayError): void
+
 // admin.js
 
 declare function authorButtons(pubkey: string): Child[]

@@ -4,6 +4,8 @@ const REFRESH_MS = 2000
 const RESULTS_MAX = 200
 /** Events are drawn together, so that a busy relay does not block the browser. */
 const DRAW_MS = 250
+/** The pause before "Follow live" tries again after an outage. */
+const FOLLOW_RETRY_MS = 3000
 /** Proxies commonly refuse a request whose first line has more than 8 kB. */
 const URL_CHARS_MAX = 8000
 
@@ -125,6 +127,20 @@ function showQueryError(error) {
   status(error, error.prefix === 'auth-required' ? login : '')
   if (deniesAccess(error)) clearResults()
   else if (results.length) resultsStamp.markOld('These results may be out of date.')
+  if ($('follow').checked && (error.isUnanswered || ['error', 'rate-limited'].includes(error.prefix))) {
+    const timer = setTimeout(refreshResults, FOLLOW_RETRY_MS)
+    stopQuery = () => clearTimeout(timer)
+  }
+}
+
+/**
+ * Ends the last query, if there is one, and shows why.
+ * @param {RelayError} error
+ */
+function abortQuery(error) {
+  if (shownFilter === undefined) return
+  stopQuery()
+  showQueryError(error)
 }
 
 /** Runs the last query. Its old results stay until the new ones are complete. */
@@ -191,6 +207,13 @@ $('query').onsubmit = event => {
 
 $('search')?.addEventListener('submit', event => {
   event.preventDefault()
+  // The relay ignores a search without words, and would return the newest events.
+  if (!/[^\s"\p{Default_Ignorable_Code_Point}]/u.test($('words').value)) {
+    stopQuery()
+    shownFilter = undefined
+    clearResults()
+    return showStatus($('query-status'), 'Enter a word, a name or an npub to search for.')
+  }
   runFilter(`{"kinds": ${event.submitter.dataset.kinds}, "search": ${JSON.stringify($('words').value)}, "limit": 20}`)
 })
 
