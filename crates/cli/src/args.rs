@@ -266,7 +266,7 @@ pub enum Order {
 
 #[derive(Args, Debug)]
 pub struct ScanArgs {
-    /// NIP-01 filters, or a JSON array of them; an event that matches any of them is printed once
+    /// NIP-01 filters, a JSON array of them, or naddr codes; each matching event is printed once
     #[arg(value_name = "FILTER", required = true)]
     pub filters: Vec<String>,
     /// Print only the number of matching events, ignoring any limit
@@ -279,7 +279,7 @@ pub struct ScanArgs {
 
 #[derive(Args, Debug)]
 pub struct DeleteArgs {
-    /// NIP-01 filters; events that match any of them are deleted
+    /// NIP-01 filters or naddr codes; events that match any of them are deleted
     #[arg(value_name = "FILTER", required = true)]
     pub filters: Vec<String>,
     /// Count the matching events by kind, without deleting them
@@ -291,6 +291,9 @@ pub struct DeleteArgs {
     /// Delete from the archive of replaced and deleted events instead
     #[arg(long)]
     pub archived: bool,
+    /// Why the events are deleted, for the audit log
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
 }
 
 #[derive(Args, Debug)]

@@ -56,6 +56,7 @@ impl Moderation {
             ("banpubkey", entries(&self.banned_pubkeys)),
             ("allowpubkey", entries(&self.allowed_pubkeys)),
             ("banevent", entries(&self.banned_events)),
+            ("banevent", entries(&self.banned_event_addresses)),
             ("allowevent", entries(&self.allowed_events)),
             ("blockip", entries(&self.blocked_networks)),
             ("allowkind", self.allowed_kinds.iter().map(kind).collect()),
@@ -73,12 +74,13 @@ impl Moderation {
         self.compute_roles();
     }
 
-    /// After an upgrade, [`Self::merge`] would skip the decisions of [`NEWER_METHODS`] as already
-    /// known.
+    /// After an upgrade, [`Self::merge`] would skip the decisions of [`NEWER_METHODS`], and bans of
+    /// event addresses, as already known.
     fn apply_newer_methods(&mut self) {
         let mut subjects = Vec::new();
         for decision in &self.decisions {
-            if NEWER_METHODS.contains(&decision.method.as_str()) {
+            let bans_address = decision.method == "banevent" && decision.subject.contains(':');
+            if bans_address || NEWER_METHODS.contains(&decision.method.as_str()) {
                 subjects.push(decision.subject.clone());
             }
         }

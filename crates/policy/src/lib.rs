@@ -37,7 +37,7 @@ pub use http_auth::read_http_auth;
 pub use limits::HTTP_AUTH_AGE_S_MAX;
 pub use management::{
     FollowUp, Method, check_param_count, check_params, encode_params, encode_requests, entry_field,
-    manage, may_be_entry, methods,
+    manage, may_be_entry, methods, target_and_reason,
 };
 pub use member_attribution::{Protocol, has_own_key};
 pub use members::Follows;

@@ -5,7 +5,7 @@ mod roles;
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use zeolite_proto::{EventId, PubKey};
+use zeolite_proto::{Address, EventId, PubKey};
 use zeolite_settings::read::{self, ValueError};
 use zeolite_settings::secrets::{SECRET_KEY, has_secret, hide_possible_secrets, hide_secrets};
 
@@ -75,6 +75,7 @@ pub enum FollowUp {
     ListMembers(Option<PubKey>),
     RemoveEvent(EventId),
     RemoveAuthor(PubKey),
+    RemoveAddress(Address),
     Disconnect(Network),
     ChangeDocument,
 }
@@ -185,10 +186,14 @@ pub(crate) static METHODS: &[Method] = &[
     ),
     method(
         "banevent",
-        "ID [REASON]",
-        "bans an event and deletes it",
+        "ID|NADDR [REASON]",
+        "bans an event, or all its versions, and deletes it",
         Replicated(Id),
         |state, params| {
+            if let Some(address) = params.address()? {
+                state.banned_event_addresses.insert(address.clone(), params.reason());
+                return Ok(FollowUp::RemoveAddress(address));
+            }
             let id = params.event()?;
             state.allowed_events.remove(&id);
             state.banned_events.insert(id, params.reason());
@@ -196,15 +201,19 @@ pub(crate) static METHODS: &[Method] = &[
         },
     ),
     method("listbannedevents", "", "lists the banned events", Local(None), |state, _| {
-        Ok(list("id", &state.banned_events))
+        let addresses = list_entries("id", &state.banned_event_addresses);
+        Ok(Answer(list_entries("id", &state.banned_events).chain(addresses).collect()))
     }),
     method(
         "unbanevent",
-        "ID [REASON]",
+        "ID|NADDR [REASON]",
         "lifts an event's ban without allowing it",
         Replicated(Id),
         |state, params| {
-            state.banned_events.remove(&params.event()?);
+            match params.address()? {
+                Some(address) => state.banned_event_addresses.remove(&address),
+                None => state.banned_events.remove(&params.event()?),
+            };
             Ok(Done)
         },
     ),
@@ -355,6 +364,22 @@ pub fn manage(state: &mut Moderation, body: &[u8]) -> Result<FollowUp, String> {
     MethodCall::parse(body)?.keeping_reason(state).run(state)
 }
 
+/// The normalised target of a request that changes `state`, and the request's reason. `None` if it
+/// only repeats an entry that a list already has.
+pub fn target_and_reason(state: &Moderation, body: &[u8]) -> Option<(String, String)> {
+    let call = MethodCall::parse(body).ok()?;
+    let Decision { subject, text, .. } = call.to_decision()?;
+    if call.known_reason(state).is_some_and(|known| text.is_empty() || *known == text) {
+        return None;
+    }
+    Some(match call.method.scope.parameter()? {
+        Key | Id | Kind | Range => (subject, text),
+        Text => (text, String::new()),
+        RoleId => (call.role_id(0).ok()?, String::new()),
+        Holder => (format!("{} {}", call.pubkey().ok()?, call.role_id(1).ok()?), String::new()),
+    })
+}
+
 /// Converts command-line arguments to standard NIP-86 parameters: kinds as numbers, keys and ids in
 /// hex. Fails on an invalid argument, so that a secret key is never sent by mistake.
 pub fn encode_params(method: &str, typed: &[String]) -> Result<Vec<Value>, String> {
@@ -369,6 +394,7 @@ pub fn encode_params(method: &str, typed: &[String]) -> Result<Vec<Value>, Strin
     let mut params = MethodCall { method, values };
     params.values[0] = match method.scope.parameter() {
         Some(Key | Holder) => json!(params.pubkey()?),
+        Some(Id) if params.address()?.is_some() => return Ok(params.values),
         Some(Id) => json!(params.event()?),
         Some(Kind) => json!(params.kind()?),
         Some(Range) => json!(params.network()?.to_string()),
@@ -435,20 +461,26 @@ impl MethodCall {
 
     /// Gives a request without a reason the reason that its entry already has.
     pub(crate) fn keeping_reason(mut self, state: &Moderation) -> Self {
-        let (key, id) = (|| self.pubkey().ok(), || self.event().ok());
-        let known = match self.method.name {
-            _ if !self.reason().is_empty() => None,
-            "banpubkey" => key().and_then(|key| state.banned_pubkeys.get(&key)),
-            "allowpubkey" => key().and_then(|key| state.allowed_pubkeys.get(&key)),
-            "banevent" => id().and_then(|id| state.banned_events.get(&id)),
-            "allowevent" => id().and_then(|id| state.allowed_events.get(&id)),
-            "blockip" => self.network().ok().and_then(|range| state.blocked_networks.get(&range)),
-            _ => None,
-        };
-        if let Some(reason) = known {
+        if let Some(reason) = self.known_reason(state).filter(|_| self.reason().is_empty()) {
             self.values.splice(1.., [json!(reason)]);
         }
         self
+    }
+
+    /// The reason of the entry that this request adds, if its list already has it.
+    fn known_reason<'a>(&self, state: &'a Moderation) -> Option<&'a String> {
+        let (key, id) = (|| self.pubkey().ok(), || self.event().ok());
+        match self.method.name {
+            "banpubkey" => key().and_then(|key| state.banned_pubkeys.get(&key)),
+            "allowpubkey" => key().and_then(|key| state.allowed_pubkeys.get(&key)),
+            "banevent" => match self.address().ok()? {
+                Some(address) => state.banned_event_addresses.get(&address),
+                None => state.banned_events.get(&id()?),
+            },
+            "allowevent" => id().and_then(|id| state.allowed_events.get(&id)),
+            "blockip" => self.network().ok().and_then(|range| state.blocked_networks.get(&range)),
+            _ => None,
+        }
     }
 
     pub(crate) fn run(&self, state: &mut Moderation) -> Result<FollowUp, String> {
@@ -460,7 +492,10 @@ impl MethodCall {
         let (subject, text) = match self.method.scope {
             Local(_) => return None,
             Replicated(Key) => (self.pubkey().ok()?.to_string(), self.reason()),
-            Replicated(Id) => (self.event().ok()?.to_string(), self.reason()),
+            Replicated(Id) => match self.address().ok()? {
+                Some(address) => (address.to_string(), self.reason()),
+                None => (self.event().ok()?.to_string(), self.reason()),
+            },
             Replicated(Range) => (self.network().ok()?.to_string(), self.reason()),
             Replicated(Kind) => (self.kind().ok()?.to_string(), String::new()),
             Replicated(Text) => (String::new(), self.text().ok()?),
@@ -501,6 +536,17 @@ impl MethodCall {
         self.read("an event id in hex or as note1... or nevent1...", read::event_id)
     }
 
+    /// The first parameter, if it is an event address and the method takes one.
+    fn address(&self) -> Result<Option<Address>, String> {
+        let name = self.method.name;
+        let text = self.values.first().and_then(Value::as_str);
+        let text = text.filter(|_| matches!(name, "banevent" | "unbanevent"));
+        let address = text.and_then(read::event_address).transpose();
+        address.map_err(|cause| {
+            format!("{name}: parameter 1 must be an event id or naddr1...: {cause}")
+        })
+    }
+
     fn kind(&self) -> Result<u16, String> {
         self.first("a kind, 0 to 65535", |value| match value {
             Value::String(text) => read::kind(text).ok().map(|kind| kind.0),
@@ -539,11 +585,15 @@ fn truncate_reason(text: &str) -> String {
 }
 
 fn list<K: ToString>(name: &str, list: &Reasons<K>) -> FollowUp {
-    let entry = |(key, reason): (&K, &String)| match reason.as_str() {
+    Answer(list_entries(name, list).collect())
+}
+
+fn list_entries<K: ToString>(name: &str, list: &Reasons<K>) -> impl Iterator<Item = Value> {
+    let entry = move |(key, reason): (&K, &String)| match reason.as_str() {
         "" => json!({ name: key.to_string() }),
         reason => json!({ name: key.to_string(), "reason": reason }),
     };
-    Answer(list.iter().map(entry).collect())
+    list.iter().map(entry)
 }
 
 #[cfg(test)]

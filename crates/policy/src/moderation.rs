@@ -9,7 +9,7 @@ use std::str::FromStr;
 use serde::de::Error;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use zeolite_proto::{EventId, EventRef, Kind, PubKey};
+use zeolite_proto::{Address, EventId, EventRef, Kind, PubKey};
 
 use crate::guests::Guests;
 use crate::network::Network;
@@ -26,10 +26,11 @@ const VERSION: u64 = 1;
 /// bans.
 const TYPO_EDITS_MAX: usize = 2;
 
-const KNOWN_FIELDS: [&str; 11] = [
+const KNOWN_FIELDS: [&str; 12] = [
     "banned_pubkeys",
     "allowed_pubkeys",
     "banned_events",
+    "banned_event_addresses",
     "allowed_events",
     "allowed_kinds",
     "disallowed_kinds",
@@ -50,6 +51,9 @@ pub struct Moderation {
     pub(crate) allowed_pubkeys: Reasons<PubKey>,
     #[serde(with = "entries")]
     pub banned_events: Reasons<EventId>,
+    /// Replaceable and addressable events of which every version is banned.
+    #[serde(with = "entries", skip_serializing_if = "BTreeMap::is_empty")]
+    pub banned_event_addresses: Reasons<Address>,
     /// Reported events that an administrator has approved, which hides them from the report list.
     #[serde(with = "entries")]
     pub(crate) allowed_events: Reasons<EventId>,
@@ -85,7 +89,7 @@ pub struct Moderation {
 impl Moderation {
     /// Whether a ban covers the event. A banned author may still request to vanish.
     pub fn bans(&self, event: EventRef<'_>) -> bool {
-        self.banned_events.contains_key(&event.id())
+        self.is_event_banned(event)
             || self.is_repost_of_banned(event)
             || (event.kind() != Kind::VANISH && self.banned_pubkeys.contains_key(&event.pubkey()))
     }
@@ -97,8 +101,24 @@ impl Moderation {
         }
         has_extra_keys(&before.banned_pubkeys, &self.banned_pubkeys)
             || has_extra_keys(&before.banned_events, &self.banned_events)
+            || has_extra_keys(&before.banned_event_addresses, &self.banned_event_addresses)
             || !before.disallowed_kinds.is_subset(&self.disallowed_kinds)
             || !self.allowed_kinds.is_subset(&before.allowed_kinds)
+    }
+
+    /// Whether any key, event or event address is banned.
+    pub fn has_bans(&self) -> bool {
+        !self.banned_pubkeys.is_empty()
+            || !self.banned_events.is_empty()
+            || !self.banned_event_addresses.is_empty()
+    }
+
+    /// Whether `banevent` covers this event, by its id or its address.
+    pub fn is_event_banned(&self, event: EventRef<'_>) -> bool {
+        let addresses = &self.banned_event_addresses;
+        self.banned_events.contains_key(&event.id())
+            || (!addresses.is_empty()
+                && event.address().is_some_and(|it| addresses.contains_key(&it)))
     }
 
     /// Whether an administrator banned or allowed this event.
@@ -354,11 +374,13 @@ mod tests {
     #[test]
     fn saved_file_has_exactly_the_known_fields() {
         let text = Some("text".to_owned());
+        let address = format!("0:{}:", "ab".repeat(32));
         let state = Moderation {
             relay_name: text.clone(),
             relay_description: text.clone(),
             relay_icon: text,
             decisions: [Decision::default()].into(),
+            banned_event_addresses: [(address.parse().expect("valid"), String::new())].into(),
             ..Moderation::default()
         };
         let written: Map<_, _> = serde_json::from_str(&state.to_json()).expect("JSON");

@@ -5,7 +5,7 @@
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use zeolite_proto::{EventId, EventRef, PubKey};
+use zeolite_proto::{Address, EventId, EventRef, PubKey};
 
 use crate::moderation::Moderation;
 
@@ -22,22 +22,37 @@ struct EmbeddedEvent<'a> {
     kind: Option<u16>,
     #[serde(borrow)]
     content: Option<&'a RawValue>,
+    #[serde(borrow)]
+    tags: Option<&'a RawValue>,
+}
+
+impl EmbeddedEvent<'_> {
+    fn address(&self) -> Option<Address> {
+        let tags = self.tags.and_then(|tags| serde_json::from_str(tags.get()).ok());
+        let tags: Vec<Vec<String>> = tags.unwrap_or_default();
+        let d_tag = tags.iter().find(|tag| tag.first().is_some_and(|name| name == "d"));
+        let d = d_tag.and_then(|tag| tag.get(1)).map_or("", String::as_str);
+        format!("{}:{}:{d}", self.kind?, self.pubkey.as_ref()?).parse().ok()
+    }
 }
 
 impl Moderation {
     /// Whether this is a [repost](REPOST_KINDS) that contains a banned event, or an event of a banned author.
     pub fn is_repost_of_banned(&self, event: EventRef<'_>) -> bool {
         REPOST_KINDS.contains(&event.kind().0)
-            && !(self.banned_events.is_empty() && self.banned_pubkeys.is_empty())
+            && self.has_bans()
             && self.contains_banned(&event.content(), REPOST_NESTING_MAX)
     }
 
     fn contains_banned(&self, json: &[u8], depth: usize) -> bool {
         let Ok(event) = serde_json::from_slice::<EmbeddedEvent<'_>>(json) else { return false };
-        let id = event.id.and_then(|id| EventId::from_hex(&id).ok());
-        let author = event.pubkey.and_then(|key| PubKey::from_hex(&key).ok());
+        let id = event.id.as_ref().and_then(|id| EventId::from_hex(id).ok());
+        let author = event.pubkey.as_ref().and_then(|key| PubKey::from_hex(key).ok());
+        let addresses = &self.banned_event_addresses;
         if id.is_some_and(|id| self.banned_events.contains_key(&id))
             || author.is_some_and(|key| self.banned_pubkeys.contains_key(&key))
+            || (!addresses.is_empty()
+                && event.address().is_some_and(|it| addresses.contains_key(&it)))
         {
             return true;
         }

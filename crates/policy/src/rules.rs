@@ -100,7 +100,7 @@ impl Policy {
         has_match: impl FnOnce(&[Filter]) -> bool,
     ) -> Result<(), Reason> {
         let kind = event.kind();
-        if self.moderation.banned_events.contains_key(&event.id()) {
+        if self.moderation.is_event_banned(event) {
             return Err(Reason::blocked("this event is banned here"));
         }
         if self.moderation.is_repost_of_banned(event) {

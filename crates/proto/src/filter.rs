@@ -12,7 +12,7 @@ use crate::hll::HllOffset;
 use crate::ids::{EventId, PubKey, Timestamp};
 use crate::kind::{Kind, KindClass};
 use crate::matcher::SortedTags;
-use crate::record::{EventRef, TagStr};
+use crate::record::{Address, EventRef, TagStr};
 
 /// A parsed filter (NIP-01). Its lists must be sorted and deduplicated, as the builder ensures.
 ///
@@ -177,6 +177,18 @@ impl Filter {
     #[must_use]
     pub fn search(self, query: &str) -> Self {
         Self { search: Some(query.into()), ..self }
+    }
+}
+
+impl Address {
+    /// The filter that finds the event at this address (NIP-01).
+    pub fn to_filter(&self) -> Filter {
+        let mut filter = Filter::new().authors([self.author]).kinds([self.kind.0]);
+        if self.kind.class() == KindClass::Addressable {
+            filter = filter.tag('d', [String::from_utf8_lossy(&self.d)]);
+            filter.imply_empty_d();
+        }
+        filter
     }
 }
 

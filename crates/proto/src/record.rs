@@ -258,6 +258,21 @@ impl Address {
     }
 }
 
+impl std::fmt::Display for Address {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}:{}", self.kind, self.author, String::from_utf8_lossy(&self.d))
+    }
+}
+
+impl std::str::FromStr for Address {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::parse(TagStr::Text(text.as_bytes()))
+            .ok_or("it is not the address of a replaceable or addressable event")
+    }
+}
+
 /// Builds records from fields that arrive in any order. Reused from event to event.
 #[derive(Default)]
 pub(crate) struct RecordBuilder {

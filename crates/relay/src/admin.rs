@@ -8,7 +8,8 @@
 //!                        other nodes --+
 //! ```
 //!
-//! `lockout_guards` rejects unsafe requests, and `change_summary` describes a request's effect.
+//! `lockout_guards` rejects unsafe requests, `change_summary` describes a request's effect, and
+//! `audit` records it.
 //!
 //! A moderation decision is persisted before it is enforced, and applied locally before it is sent
 //! to other nodes. Every start, reload and upgrade enforces all decisions again, because the
@@ -20,6 +21,7 @@
 mod access_summary;
 mod action;
 mod announcer;
+mod audit;
 mod auth;
 mod batch;
 mod change_summary;
@@ -32,6 +34,7 @@ mod invite_preview;
 mod lockout_guards;
 mod membership;
 mod non_member_quota;
+mod recent_events;
 mod reports;
 mod upstreams;
 mod usage;
@@ -58,10 +61,12 @@ pub(crate) use self::membership::OkResult;
 use self::membership::{InviteRules, removed_key};
 use crate::cluster::Node;
 use crate::config::Config;
+use crate::data_dir::audit::{AuditEntry, AuditLog};
 use crate::limits::ADMIN_LOGGED_BYTES_MAX;
 use crate::mirrors::MirrorStatus;
 use crate::server::{AppState, Core};
 use crate::system::clock;
+use crate::upkeep::removal::stored_at;
 
 /// The media type of requests (NIP-86).
 pub(crate) const MEDIA_TYPE: &str = "application/nostr+json+rpc";
@@ -104,15 +109,26 @@ struct Reply {
     /// What changed, or why nothing did. This field is our extension to NIP-86.
     #[serde(skip_serializing_if = "Option::is_none")]
     message: Option<String>,
+    /// For the audit log.
+    #[serde(skip)]
+    removed_events: Option<u64>,
 }
 
 impl Reply {
+    fn with_message(result: Value, message: Option<String>) -> Self {
+        Self { result, message, removed_events: None }
+    }
+
     fn without_message(result: Value) -> Self {
-        Self { result, message: None }
+        Self::with_message(result, None)
     }
 
     fn done(message: String) -> Self {
-        Self { result: true.into(), message: Some(message) }
+        Self::with_message(true.into(), Some(message))
+    }
+
+    fn having_removed(self, events: usize) -> Self {
+        Self { removed_events: Some(events as u64), ..self }
     }
 }
 
@@ -123,6 +139,7 @@ pub(crate) struct Admin {
     /// The data directory.
     dir: PathBuf,
     auth: AdminAuth,
+    audit: Arc<AuditLog>,
     mirrors: Vec<MirrorStatus>,
     readers: Audience,
     invites: InviteRules,
@@ -151,6 +168,10 @@ impl Admin {
             protected: LockoutGuards::new(config),
             announcer,
             auth: AdminAuth::open(config.admin.pubkeys.clone(), own_urls, &config.db),
+            audit: match &node {
+                Some(node) => Arc::clone(&node.audit),
+                None => Arc::new(AuditLog::new(&config.db, None)),
+            },
             mirrors,
             enforcer,
             node,
@@ -231,6 +252,11 @@ impl Admin {
         self.enforcer.remover.remove_now(seqs, archived)
     }
 
+    /// Records what the `delete` command has removed so far.
+    pub(crate) fn audit_deletion(&self, entry: AuditEntry) -> std::io::Result<()> {
+        self.audit.record(vec![entry])
+    }
+
     fn ids_of(&self, seqs: &[Seq]) -> anyhow::Result<Vec<EventId>> {
         let snapshot = self.store.snapshot()?;
         let mut ids = Vec::with_capacity(seqs.len());
@@ -241,7 +267,8 @@ impl Admin {
     }
 
     /// Before a ban is lifted, adds its events to the cluster's removal log. Otherwise a node that
-    /// missed the ban, or is restored from a backup, would replicate them back.
+    /// missed the ban, or is restored from a backup, would replicate them back. The id of the event at
+    /// an address is added when the ban is made, because it is unknown afterwards.
     fn keep_banned_events_removed(
         &self,
         action: Action<'_>,
@@ -259,6 +286,10 @@ impl Admin {
             {
                 node.remove_events(&[id])
             }
+            Action::BanAddress(address) => {
+                let stored = stored_at(&self.store, &address.get())?;
+                node.remove_events(&Vec::from_iter(stored.into_iter().map(|(_, id)| id)))
+            }
             _ => Ok(()),
         }
     }
@@ -273,7 +304,7 @@ impl Admin {
             return Err(r#"expected {"method": .., "params": [..]}"#.to_owned());
         }
         reject_extra_params(method, params)?;
-        let reply = match method {
+        let mut reply = match method {
             // A batch logs each of its entries.
             "batch" => return self.batch(caller, params).map(Reply::without_message),
             "dryrun" => Ok(Reply::without_message(self.dry_run(caller, params)?)),
@@ -283,6 +314,7 @@ impl Admin {
                 let reported_pubkeys = reports::reported_pubkeys(&self.store, &moderation);
                 Ok(reported_pubkeys.map_err(|error| error.to_string())?)
             }
+            "listauditlog" => Ok(self.list_audit_log(params)?),
             "dismissreports" => Ok(self.dismiss_reports(params)?),
             "listrecentevents" => {
                 Ok(self.list_recent_events(caller, params).map_err(error_chain)?)
@@ -299,6 +331,9 @@ impl Admin {
                 None => Ok(self.list(body)?),
             },
         };
+        if let Ok(reply) = &mut reply {
+            self.audit_other(caller, method, params, reply);
+        }
         let previewed_method =
             if method == "dryrun" { request["params"][0].as_str() } else { None };
         if invite_codes::METHODS.contains(&previewed_method.unwrap_or(method)) {
@@ -318,6 +353,7 @@ impl Admin {
             "listreportedpubkeys",
             "dismissreports",
             "listrecentevents",
+            "listauditlog",
             "deleteeventsfrom",
             "freenonmemberquota",
         ]);
@@ -330,34 +366,30 @@ impl Admin {
     /// Executes a method that changes moderation state. The outer error means it was rejected.
     fn moderate(&self, action: Action<'_>, caller: Caller, body: &[u8]) -> Result<Summary, String> {
         self.check_lockout(action, caller)?;
-        Ok(self.moderate_all(&[action], &[body])?.remove(0))
+        Ok(self.moderate_all(caller, &[action], &[body])?.remove(0))
     }
 
     /// Executes requests that have passed the lockout guards, and saves them as one change.
     /// `actions` holds the parsed form of each request, and the result has a summary for each.
     fn moderate_all(
         &self,
+        caller: Caller,
         actions: &[Action<'_>],
         requests: &[&[u8]],
     ) -> Result<Vec<Summary>, String> {
         let before = Arc::clone(&self.app.policy.current().moderation);
         let states = actions.iter().map(|action| self.capture_state(*action));
         let states = states.collect::<Result<Vec<_>, _>>()?;
+        let audit_entries = self.prepare_audit(caller, requests, &before);
         let closed_codes = self
             .end_invitations_for(actions)
             .map_err(|error| format!("cannot save the change: {error}"))?;
         for action in actions {
             self.keep_banned_events_removed(*action, &before)
-                .map_err(|error| format!("the ban was not lifted: {error:#}"))?;
+                .map_err(|error| format!("the ban was not changed: {error:#}"))?;
         }
         self.apply_and_replicate_all(requests)?;
         let after = Arc::clone(&self.app.policy.current());
-        if before.roles() != after.moderation.roles()
-            && let Err(error) = self.announcer.publish_lists()
-        {
-            let why = format!("the change was applied, but publishing the roles failed: {error:#}");
-            return Ok(vec![Err(why); actions.len()]);
-        }
         let summaries = actions.iter().zip(&states).map(|(action, state)| {
             let summary = summarise(*action, state, &after);
             match removed_key(action).and_then(|key| closed_codes.get(&key)) {
@@ -365,7 +397,15 @@ impl Admin {
                 None => summary,
             }
         });
-        Ok(summaries.collect())
+        let mut summaries: Vec<_> = summaries.collect();
+        self.audit_changes(audit_entries, &mut summaries);
+        if before.roles() != after.moderation.roles()
+            && let Err(error) = self.announcer.publish_lists()
+        {
+            let why = format!("the change was applied, but publishing the roles failed: {error:#}");
+            return Ok(vec![Err(why); actions.len()]);
+        }
+        Ok(summaries)
     }
 
     /// Applies a request here and on the other nodes.
@@ -419,6 +459,7 @@ impl Admin {
             | FollowUp::ChangeDocument
             | FollowUp::RemoveEvent(_)
             | FollowUp::RemoveAuthor(_)
+            | FollowUp::RemoveAddress(_)
             | FollowUp::Disconnect(_) => true.into(),
         };
         Ok(Reply::without_message(result))
@@ -448,6 +489,7 @@ fn reject_extra_params(method: &str, params: &[Value]) -> Result<(), String> {
         "listupstreams" | "listreportedpubkeys" | "listclaims" => 0,
         "deleteclaim" | "revokeclaim" | "listinvitations" | "freenonmemberquota" => 1,
         "listrecentevents" | "dismissreports" => 1,
+        "listauditlog" => 2,
         "createclaim" | "deleteeventsfrom" | "batch" => 3,
         _ => return check_params(method, params),
     };

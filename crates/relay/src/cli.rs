@@ -1,6 +1,11 @@
 //! Everything that the `zeolite-relay` and `zeolite-mirror` binaries need beyond the embedding API.
 //! These names may change in any release.
 
+pub mod audit {
+    pub use crate::cluster::own_address;
+    pub use crate::data_dir::audit::{AuditEntry, AuditLog};
+}
+
 pub mod backup_status {
     pub use crate::data_dir::backup_status::{BackupRun, problems};
 }
@@ -48,6 +53,7 @@ pub mod restore {
         BackupAge, LABEL_BYTES_MAX, LABEL_FILE, Lineage, Relation, StateFiles, check_members,
         has_only_own_events, is_unused,
     };
+    pub use crate::upkeep::removal::archived_at;
 }
 
 pub mod retention {

@@ -33,6 +33,7 @@
 //! 6. **Share removals** (`data_dir/removals.rs`, `cluster/removals.rs`). Each node logs the ids
 //!    that operators remove, and the ids that are later republished; the most recent entry wins.
 //!    The admitter rejects other nodes' copies of removed events.
+//! 7. **Share the audit log** (`data_dir/audit.rs`). Each node pulls the lines that it lacks.
 
 mod collector_sharding;
 mod download_filter;
@@ -68,10 +69,12 @@ pub(crate) use self::peer::NODE_QUERY;
 use self::peer::PeerNode;
 use self::read_restrictions::{Exposure, ReadRestrictions};
 pub(crate) use self::requests::PATH;
+pub use self::setup::own_address;
 pub(crate) use self::setup::{Identity, check_servers};
 use self::setup::{NodeCheckpoint, ReplicatedLogs};
 use crate::config::Config;
 use crate::data_dir::access::app_data;
+use crate::data_dir::audit::AuditLog;
 use crate::data_dir::invitations::ledger::Change;
 use crate::data_dir::relay_key::RelayKey;
 use crate::data_dir::removals::RemovalLog;
@@ -117,6 +120,7 @@ pub(crate) struct Node {
     digest: Mutex<(Arc<Moderation>, String)>,
     tombstones: Arc<TombstoneLog>,
     removals: Arc<RemovalLog>,
+    pub(crate) audit: Arc<AuditLog>,
     /// Set when the removal log must be replayed because the store may still hold removed events.
     is_removal_pending: AtomicBool,
     remover: Remover,
@@ -181,6 +185,7 @@ impl Node {
             digest: Mutex::default(),
             tombstones,
             removals,
+            audit: Arc::new(AuditLog::new(&config.db, Some(url))),
             is_removal_pending: AtomicBool::new(true),
             remover: core.remover().clone(),
             admitter: core.admitter().clone(),

@@ -27,6 +27,7 @@ use self::entries::Class;
 use crate::config::Config;
 
 pub(crate) mod access;
+pub(crate) mod audit;
 mod backup_copies;
 pub(crate) mod backup_status;
 mod copy;

@@ -382,9 +382,10 @@ impl<'a> Service<'a> {
             Request::Import { events, is_trusted, run } => {
                 json!(control::import(&relay.core, &events, is_trusted, run)?)
             }
-            Request::Delete { seqs, archived, filters } => {
+            Request::Delete { seqs, archived, filters, audit } => {
                 let seqs = seqs.into_iter().map(Seq).collect();
-                json!(relay.http.admin.delete(seqs, &archived, filters.as_deref())?)
+                relay.http.admin.delete(seqs, &archived, filters.as_deref())?;
+                json!(audit.map(|entry| relay.http.admin.audit_deletion(*entry).is_ok()))
             }
             Request::Mirror(_) => bail!("a mirror job has no single response"),
         })

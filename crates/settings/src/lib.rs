@@ -126,3 +126,9 @@ macro_rules! settings {
         }
     };
 }
+
+/// Formats Unix seconds as in `2027-01-04T04:00:00Z`, which [`read::date`] accepts.
+pub fn format_time(seconds: u64) -> String {
+    let time = i64::try_from(seconds).ok().and_then(|it| jiff::Timestamp::from_second(it).ok());
+    time.map_or_else(|| seconds.to_string(), |time| time.to_string())
+}

@@ -16,7 +16,7 @@ pub use addresses::{relay_url, socket_address};
 pub use durations::{age, duration};
 pub use files::text_file;
 pub use filters::filter;
-pub use keys::{event_id, pubkey, relay_hints};
+pub use keys::{event_address, event_id, pubkey, relay_hints};
 pub(crate) use numbers::normalise_integer;
 pub use numbers::{kind, size};
 pub use paths::path;

@@ -214,6 +214,30 @@ fn nip19_keys_and_ids_parse_but_are_not_interchangeable() {
 }
 
 #[test]
+fn event_address_is_read_exactly_from_an_naddr_or_its_own_spelling() {
+    for_seeds(RUNS, |rng| {
+        let key = PubKey(rng.random());
+        let link = format!("https://a.example/{}", encode("note", &key.0));
+        let parts = ["", "My-Post", ":", " ", "\"", "é", "#", &link];
+        let d: String = (0..2).map(|_| pick(rng, &parts)).collect();
+        let code = |kind: u32| {
+            encode_tlv("naddr", &[(0, d.as_bytes()), (2, &key.0), (3, &kind.to_be_bytes())])
+        };
+        let (naddr, spelled) = (code(30_023), format!("30023:{key}:{d}"));
+        for text in [with_paste_noise(rng, &naddr), naddr.to_uppercase(), spelled.clone()] {
+            let address = read::event_address(&text).unwrap().unwrap();
+            assert_eq!(address.to_string(), spelled);
+            assert_eq!(read::filter(&text, None), Ok(address.to_filter()));
+        }
+        assert_rejected(
+            |text| read::event_address(text).unwrap(),
+            &[(&naddr[..naddr.len() - 1], "checksum"), (&code(1), "not the address")],
+        );
+        assert!(read::event_address(&link).is_none());
+    });
+}
+
+#[test]
 fn handwritten_filter_parses_same_as_wire_format() {
     for_seeds(RUNS, |rng| {
         let key = PubKey(rng.random());

@@ -299,13 +299,23 @@ pub struct ArchiveWalk {
     store: Store,
     /// The scan resumes after this key, which need not exist.
     after: Key,
+    last: Key,
 }
 
 impl ArchiveWalk {
     /// Prepares a scan from the start of the archive.
     pub fn new(store: &Store) -> Self {
-        let first = Owner::author(&PubKey([0; 32])).key(Timestamp(0), &EventId([0; 32]));
-        Self { store: store.clone(), after: first }
+        // This stops before the recipient keys, which point to the same events again.
+        Self::of_authors(store, &PubKey([0; 32]), &PubKey([0xff; 32]))
+    }
+
+    /// Prepares a scan of the events by the authors from `first` to `last`, inclusive.
+    pub fn of_authors(store: &Store, first: &PubKey, last: &PubKey) -> Self {
+        Self {
+            store: store.clone(),
+            after: Owner::author(first).key(Timestamp(0), &EventId([0; 32])),
+            last: Owner::author(last).key(Timestamp(u64::MAX), &EventId([0xff; 32])),
+        }
     }
 
     /// Passes the next committed events to `sink`, until the budget is spent or `sink` returns
@@ -321,10 +331,7 @@ impl ArchiveWalk {
             return Ok(false);
         }
         let mut meter = BudgetTracker::start(budget);
-        let after = self.after;
-        // Stop before the recipient keys, which point to the same events again.
-        let last =
-            Owner::author(&PubKey([0xff; 32])).key(Timestamp(u64::MAX), &EventId([0xff; 32]));
+        let (after, last) = (self.after, self.last);
         let range = (Bound::Excluded(&after[..]), Bound::Included(&last[..]));
         for entry in tables.archive_index.range(&txn, &range)? {
             let (key, _) = entry?;

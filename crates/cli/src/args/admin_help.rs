@@ -3,10 +3,15 @@
 use zeolite_policy::methods;
 
 /// Admin methods defined outside `zeolite_policy`, as (name, parameters, description).
-const RELAY_METHODS: [(&str, &str, &str); 11] = [
+const RELAY_METHODS: [(&str, &str, &str); 12] = [
     ("listreportedpubkeys", "", "lists reported people who are not banned"),
     ("dismissreports", "KEY", "dismisses the current reports about a person"),
-    ("listrecentevents", "[ID|RANGE]", "lists the newest events with their client IPs"),
+    (
+        "listrecentevents",
+        "[ID|KEY|RANGE]",
+        "lists newly stored and rejected events with their sources",
+    ),
+    ("listauditlog", "[TEXT] [COUNT]", "lists who changed or deleted what, newest first"),
     (
         "deleteeventsfrom",
         "RANGE [SINCE] [UNTIL]",

@@ -110,7 +110,10 @@ fn send(relay: &AdminTarget, args: &AdminArgs, params: &[Value]) -> anyhow::Resu
 fn preview_ban(relay: &AdminTarget, request: &Value) -> anyhow::Result<Value> {
     // Try the request on an empty local policy to learn its side effect.
     let follow_up = manage(&mut Moderation::default(), request.to_string().as_bytes());
-    if !matches!(follow_up, Ok(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_))) {
+    if !matches!(
+        follow_up,
+        Ok(FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_) | FollowUp::RemoveAddress(_))
+    ) {
         return Ok(Value::Null);
     }
     // Ignore a rejected dry run: other relays lack `dryrun`, and the ban reports its own errors.

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use serde_json::json;
+use serde_json::{Value, json};
 use zeolite_testkit::{BASE, Factory, eventually, id_of, ids_of};
 
 use super::Cluster;
@@ -83,4 +83,47 @@ fn delete_also_removes_archived_copy_on_receiving_node() {
 
     delete(&older);
     eventually("the archive is empty", || archived().is_empty());
+}
+
+#[test]
+fn audit_log_names_the_node_that_acted_and_outlives_it() {
+    let mut cluster = Cluster::new(None, "").started();
+    cluster[0].client().publish(&Factory::new(1).note(0, BASE, "x"));
+    cluster.kill(2);
+    cluster.run(0, r#"delete {"kinds":[1]}"#);
+    cluster.run(1, "admin disallowkind 7");
+    let url = |node: usize| format!("ws://127.0.0.1:{}", cluster.ports[node]);
+    let expected = [json!(["disallowkind", url(1)]), json!(["delete", url(0)])];
+    let await_log = |cluster: &Cluster, node: usize| {
+        eventually("the node lists both entries", || {
+            let text = cluster.run(node, "admin listauditlog");
+            let listed = serde_json::Deserializer::from_str(&text).into_iter::<Value>().flatten();
+            listed.map(|it| json!([it["method"], it["node"]])).eq(expected.clone())
+        });
+    };
+    await_log(&cluster, 0);
+    await_log(&cluster, 1);
+    cluster.kill(0);
+    cluster.start(2);
+    await_log(&cluster, 2);
+}
+
+#[test]
+fn address_ban_applies_on_all_nodes_and_its_event_stays_removed_once_it_is_lifted() {
+    let mut cluster = Cluster::new(None, "").started();
+    let mut factory = Factory::new(1);
+    let [old, new] =
+        [0, 1].map(|nth| factory.draft(0).kind(30_023).at(BASE + nth).tag(&["d", "a"]).build());
+    cluster[0].client().publish(&old);
+    (0..3).for_each(|node| cluster.await_events(node, [&old]));
+    cluster.kill(2);
+    let address = format!("30023:{}:a", factory.pubkey(0));
+    cluster.run(0, &format!("admin banevent {address}"));
+    eventually("the ban arrives", || cluster.run(1, "admin listbannedevents").contains(&address));
+    assert!(!cluster[1].client().try_publish(&new).unwrap().0);
+    cluster.run(1, &format!("admin unbanevent {address}"));
+    cluster.start(2);
+    (0..3).for_each(|node| cluster.await_events(node, []));
+    cluster[1].client().publish(&new);
+    (0..3).for_each(|node| cluster.await_events(node, [&new]));
 }

@@ -1,7 +1,10 @@
 //! The `admin` command, over the control socket and over HTTP with a signing key.
 
+mod addresses;
+mod audit;
 mod fixture;
 mod lists;
+mod rejections;
 mod reposts;
 mod responses;
 mod state_files;

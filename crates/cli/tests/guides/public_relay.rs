@@ -72,14 +72,17 @@ fn mirroring_guide_works() {
 fn moderation_guide_works() {
     let upstream = Relay::start("");
     let mut guide = with_public_relay(&upstream);
-    let values = [("npub1..", &*npub(1)), ("wss://indexer.example", &upstream.url)];
+    let article = Factory::new(1).draft(4).at(now()).kind(30_023).tag(&["d", "post"]).build();
+    let address = format!("30023:{}:post", Factory::new(1).pubkey(4));
+    let values =
+        [("npub1..", &*npub(1)), ("naddr1..", &address), ("wss://indexer.example", &upstream.url)];
     guide.load_page(include_str!("../../../../docs/moderation.md"), &values);
     let url = guide.servers[0].url.clone();
     let kept = notes(0, "hello");
     publish(&url, &[kept.clone(), notes(1, "buy"), notes(2, "visit spam.example")].concat());
     let mut factory = Factory::new(1);
     let picture = r#"{"picture":"https://faces.example/1.jpg"}"#;
-    publish(&url, &[factory.draft(3).at(now()).kind(0).content(picture).build()]);
+    publish(&url, &[factory.draft(3).at(now()).kind(0).content(picture).build(), article]);
     for key in 10..20 {
         let mut request = url.as_str().into_client_request().expect("a URL");
         request.headers_mut().insert("x-forwarded-for", "203.0.113.7".parse().expect("a header"));

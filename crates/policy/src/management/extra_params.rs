@@ -119,15 +119,19 @@ fn may_be_cut_off(word: &str, subjects: usize) -> bool {
 /// Whether `text` looks like a (possibly mistyped) value of this type, rather than a reason.
 fn looks_like(parameter: Parameter, text: &str) -> bool {
     let text = text.trim();
-    let is_code = |prefixes: [&str; 2]| {
+    let is_code = |prefixes: &[&str]| {
         let has_prefix = prefixes.iter().any(|prefix| text.starts_with(prefix));
         let hex_digits = text.bytes().filter(u8::is_ascii_hexdigit).count();
         let is_hex = hex_digits >= MISTYPED_HEX_DIGITS_MIN && hex_digits * 10 >= text.len() * 9;
         (has_prefix || is_hex) && !text.contains(' ')
     };
     match parameter {
-        Key => read::pubkey(text).is_ok() || is_code(["npub1", "nprofile1"]),
-        Id => read::event_id(text).is_ok() || is_code(["note1", "nevent1"]),
+        Key => read::pubkey(text).is_ok() || is_code(&["npub1", "nprofile1"]),
+        Id => {
+            read::event_id(text).is_ok()
+                || read::event_address(text).is_some_and(|address| address.is_ok())
+                || is_code(&["note1", "nevent1", "naddr1"])
+        }
         Range => {
             let is_numeric = text.chars().all(|c| c.is_ascii_hexdigit() || ".:/*".contains(c));
             Network::read(text).is_ok() || (is_numeric && text.matches(['.', ':']).count() >= 3)

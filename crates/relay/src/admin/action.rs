@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use zeolite_policy::Network;
-use zeolite_proto::{EventId, Kind, PubKey};
+use zeolite_proto::{Address, EventId, Kind, PubKey};
 use zeolite_settings::read;
 
 #[derive(Clone, Copy)]
@@ -13,6 +13,8 @@ pub(super) enum Action<'a> {
     UnallowKey(PubKey),
     BanEvent(EventId),
     UnbanEvent(EventId),
+    BanAddress(AddressParam<'a>),
+    UnbanAddress(AddressParam<'a>),
     AllowEvent(EventId),
     UnallowEvent(EventId),
     AllowKind(Kind),
@@ -31,12 +33,23 @@ pub(super) enum Action<'a> {
     UnassignRole(PubKey, &'a str),
 }
 
+/// A parameter that holds a valid event address. It stays text, so that an action can be copied.
+#[derive(Clone, Copy)]
+pub(super) struct AddressParam<'a>(&'a str);
+
+impl AddressParam<'_> {
+    pub(super) fn get(self) -> Address {
+        read::event_address(self.0).and_then(Result::ok).expect("it has been parsed before")
+    }
+}
+
 impl<'a> Action<'a> {
     /// Returns `None` for a read-only method, or if [`zeolite_policy::manage`] rejects `params`.
     pub(super) fn of(method: &str, params: &'a [Value]) -> Option<Self> {
         let text = |at: usize| params.get(at)?.as_str();
         let key = || read::pubkey(text(0)?).ok();
         let event = || read::event_id(text(0)?).ok();
+        let is_address = || text(0).and_then(read::event_address).is_some_and(|it| it.is_ok());
         let range = || Network::read(text(0)?).ok();
         let kind = || match params.first()? {
             Value::String(text) => read::kind(text).ok(),
@@ -47,6 +60,8 @@ impl<'a> Action<'a> {
             "unbanpubkey" => Self::UnbanKey(key()?),
             "allowpubkey" => Self::AllowKey(key()?),
             "unallowpubkey" => Self::UnallowKey(key()?),
+            "banevent" if is_address() => Self::BanAddress(AddressParam(text(0)?)),
+            "unbanevent" if is_address() => Self::UnbanAddress(AddressParam(text(0)?)),
             "banevent" => Self::BanEvent(event()?),
             "unbanevent" => Self::UnbanEvent(event()?),
             "allowevent" => Self::AllowEvent(event()?),
@@ -79,6 +94,8 @@ impl<'a> Action<'a> {
                 | Self::UnallowKey(_)
                 | Self::BanEvent(_)
                 | Self::UnbanEvent(_)
+                | Self::BanAddress(_)
+                | Self::UnbanAddress(_)
                 | Self::AllowEvent(_)
                 | Self::UnallowEvent(_)
                 | Self::AllowKind(_)
@@ -113,8 +130,17 @@ mod tests {
     #[test]
     fn every_mutating_request_parses_to_an_action() {
         let hex = "ab".repeat(32);
-        let firsts =
-            json!([hex, hex.to_uppercase(), 7, "7", "[::1]:80", "https://a.example", "mod"]);
+        let address = format!("30023:{hex}:a");
+        let firsts = json!([
+            hex,
+            hex.to_uppercase(),
+            address,
+            7,
+            "7",
+            "[::1]:80",
+            "https://a.example",
+            "mod"
+        ]);
         for method in methods().filter(|method| !method.name.starts_with("list")) {
             let mut accepted = 0;
             for first in firsts.as_array().unwrap() {

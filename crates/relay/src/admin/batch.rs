@@ -37,10 +37,10 @@ impl Admin {
             self.accept(caller, method, &entries)?;
         // The count is only informative, so a corrupt page must not prevent the bans.
         let events =
-            has_bans(&only_these).then(|| count_banned(&self.store, &only_these).ok()).flatten();
+            only_these.has_bans().then(|| count_banned(&self.store, &only_these).ok()).flatten();
 
         let accepted: Vec<&[u8]> = requests.iter().map(String::as_bytes).collect();
-        let summaries = self.moderate_all(&actions, &accepted)?;
+        let summaries = self.moderate_all(caller, &actions, &accepted)?;
         accepted.iter().for_each(|request| log_request(caller, request));
         let applied = summaries.into_iter().map(|summary| match summary {
             Ok(message) => json!({ "result": true, "message": message }),
@@ -54,7 +54,7 @@ impl Admin {
         let (method, entries) = split(params)?;
         let Accepted { actions, only_these, rejected, .. } =
             self.accept(caller, method, &entries)?;
-        let events = has_bans(&only_these).then(|| count_banned(&self.store, &only_these));
+        let events = only_these.has_bans().then(|| count_banned(&self.store, &only_these));
         let ranges: Vec<_> = only_these.blocked_networks().collect();
         let mut effects = json!({
             "accepted": actions.len(),
@@ -109,10 +109,6 @@ fn split(params: &[Value]) -> Result<(&str, Vec<Vec<Value>>), String> {
         subject => [subject].into_iter().chain(&reason).cloned().collect(),
     };
     Ok((method, entries.iter().map(params_of).collect()))
-}
-
-fn has_bans(moderation: &Moderation) -> bool {
-    !moderation.banned_pubkeys.is_empty() || !moderation.banned_events.is_empty()
 }
 
 /// Returns an entry's action, and the request that would apply this entry alone.

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use zeolite_policy::{Moderation, Network, Policy};
-use zeolite_proto::{EventId, Kind, PubKey};
+use zeolite_proto::{Address, EventId, Kind, PubKey};
 
 use super::Admin;
 use super::action::Action;
@@ -60,6 +60,8 @@ pub(super) fn summarise(action: Action<'_>, before: &PriorState, after: &Policy)
         }
         Action::BanEvent(id) => Ok(describe_banned_event(id, before)),
         Action::UnbanEvent(id) => Ok(describe_unbanned_event(id, old)),
+        Action::BanAddress(address) => Ok(describe_banned_address(&address.get(), old)),
+        Action::UnbanAddress(address) => Ok(describe_unbanned_address(&address.get(), old)),
         Action::AllowEvent(id) => Ok(describe_allowed_event(id, old)),
         Action::UnallowEvent(id) => Ok(describe_unallowed_event(id, old)),
         Action::AllowKind(kind) => describe_allowed_kind(kind, old, after),
@@ -102,6 +104,11 @@ pub(super) fn summarise(action: Action<'_>, before: &PriorState, after: &Policy)
             Ok(format!("{NOTHING_CHANGED}: the key did not have this role"))
         }
     }
+}
+
+/// Whether a response's message says that the request changed nothing at all.
+pub(super) fn says_unchanged(message: &str) -> bool {
+    message.split_once(':').is_some_and(|(start, _)| start == NOTHING_CHANGED)
 }
 
 /// Adds that a removal or ban has closed this many invite codes.
@@ -225,6 +232,22 @@ fn describe_unbanned_event(id: EventId, old: &Moderation) -> String {
         "the ban is lifted; the event can be published again".into()
     } else {
         format!("{NOTHING_CHANGED}: the event was not banned")
+    }
+}
+
+fn describe_banned_address(address: &Address, old: &Moderation) -> String {
+    if old.banned_event_addresses.contains_key(address) {
+        format!("{ONLY_REASON_CHANGED}: the event's address was already banned")
+    } else {
+        "the event's address is banned: every version is removed, and new ones are rejected".into()
+    }
+}
+
+fn describe_unbanned_address(address: &Address, old: &Moderation) -> String {
+    if old.banned_event_addresses.contains_key(address) {
+        "the ban is lifted; versions that are not banned by their id can be published again".into()
+    } else {
+        format!("{NOTHING_CHANGED}: the event's address was not banned")
     }
 }
 

@@ -14,6 +14,7 @@ use super::enforcer::connections_in;
 use super::{Admin, Caller, error_chain, invite_codes, reject_extra_params, reports};
 use crate::server::AppState;
 use crate::upkeep::removal::reposts::count_reposts;
+use crate::upkeep::removal::stored_at;
 
 impl Admin {
     /// `params` holds the method to preview, followed by that method's parameters.
@@ -62,7 +63,9 @@ fn count_effects(app: &AppState, body: &str) -> Result<Value, String> {
     };
     let mut copy = Moderation::clone(&app.policy.current().moderation);
     let (events, connections) = match manage(&mut copy, body.as_bytes())? {
-        FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_) => (stored()?, 0),
+        FollowUp::RemoveAuthor(_) | FollowUp::RemoveEvent(_) | FollowUp::RemoveAddress(_) => {
+            (stored()?, 0)
+        }
         FollowUp::Disconnect(network) => (0, connections_in(app, &[network]).len()),
         _ => (0, 0),
     };
@@ -71,14 +74,21 @@ fn count_effects(app: &AppState, body: &str) -> Result<Value, String> {
 
 /// Counts the events that `ban` covers, plus any other reposts of them.
 pub(super) fn count_banned(store: &Store, ban: &Moderation) -> Result<u64, ReadError> {
+    let reposts = count_reposts(store, ban, |repost| {
+        ban.is_event_banned(repost) || ban.banned_pubkeys.contains_key(&repost.pubkey())
+    })?;
+    Ok(count_without_reposts(store, ban)? + reposts)
+}
+
+pub(super) fn count_without_reposts(store: &Store, ban: &Moderation) -> Result<u64, ReadError> {
+    let mut ids: Vec<_> = ban.banned_events.keys().copied().collect();
+    for address in ban.banned_event_addresses.keys() {
+        ids.extend(stored_at(store, address)?.into_iter().map(|(_, id)| id));
+    }
     // A filter with an empty list matches nothing.
-    let filters = [
-        Filter::new().authors(ban.banned_pubkeys.keys().copied()),
-        Filter::new().ids(ban.banned_events.keys().copied()),
-    ];
-    let reposts = count_reposts(store, ban, |repost| filters.iter().any(|it| it.matches(repost)))?;
+    let filters = [Filter::new().authors(ban.banned_pubkeys.keys()), Filter::new().ids(ids)];
     let viewer = Arc::new(Viewer::of_everything());
     // Pass 0 as the current time to include expired events.
     let matches = count(store, &filters, &viewer, Timestamp(0), &mut |_| true)?;
-    Ok(matches.unwrap_or_default() + reposts)
+    Ok(matches.unwrap_or_default())
 }

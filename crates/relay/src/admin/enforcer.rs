@@ -6,14 +6,13 @@ use std::sync::Arc;
 use anyhow::Context;
 use serde_json::json;
 use zeolite_policy::{Decision, FollowUp, Moderation, Network, manage};
-use zeolite_store::ArchivePart;
 
 use crate::cluster::DecisionSink;
 use crate::conn::Conn;
 use crate::data_dir::relay_key::RelayKey;
 use crate::server::{AppState, Core};
 use crate::system::clock;
-use crate::upkeep::removal::Remover;
+use crate::upkeep::removal::{Ban, Remover};
 
 /// The close code for a violation of a policy (RFC 6455).
 const POLICY_VIOLATION: u16 = 1008;
@@ -34,7 +33,9 @@ impl Enforcer {
         let moderation = Arc::clone(&core.app().policy.current().moderation);
         let events = moderation.banned_events.keys().copied().map(FollowUp::RemoveEvent);
         let authors = moderation.banned_pubkeys.keys().copied().map(FollowUp::RemoveAuthor);
-        enforcer.enforce(&events.chain(authors).collect::<Vec<_>>());
+        let addresses = moderation.banned_event_addresses.keys().cloned();
+        let addresses = addresses.map(FollowUp::RemoveAddress);
+        enforcer.enforce(&events.chain(authors).chain(addresses).collect::<Vec<_>>());
         core.app().policy.close_codes_of_removed_members();
         Ok(enforcer)
     }
@@ -82,9 +83,10 @@ impl Enforcer {
         let mut networks = Vec::new();
         for follow_up in follow_ups {
             match follow_up {
-                FollowUp::RemoveEvent(id) => self.remover.remove_banned(ArchivePart::Event(*id)),
-                FollowUp::RemoveAuthor(key) => {
-                    self.remover.remove_banned(ArchivePart::Author(*key))
+                FollowUp::RemoveEvent(id) => self.remover.remove_banned(Ban::Event(*id)),
+                FollowUp::RemoveAuthor(key) => self.remover.remove_banned(Ban::Author(*key)),
+                FollowUp::RemoveAddress(address) => {
+                    self.remover.remove_banned(Ban::Address(address.clone()))
                 }
                 FollowUp::Disconnect(network) => networks.push(*network),
                 // Nothing to do: the NIP-11 document and web UI are rendered per request.

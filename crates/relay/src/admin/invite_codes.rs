@@ -80,10 +80,7 @@ impl Admin {
                 "; the administrator {admin} had joined by it, and needs allowpubkey to write again"
             );
         }
-        Ok(Reply {
-            result: json!({ "claims": claims, "members": members }),
-            message: Some(message),
-        })
+        Ok(Reply::with_message(json!({ "claims": claims, "members": members }), Some(message)))
     }
 
     /// The changes that `revokeclaim` makes, and the number of members that it removes.
@@ -129,10 +126,8 @@ impl Admin {
             terms.uses_max = Some(uses.parse().ok().filter(|uses| *uses > 0).ok_or(expected)?);
         }
         self.save(guard, &[Change::Claim(terms)])?;
-        Ok(Reply {
-            result,
-            message: Some("the code is created; listinvitations shows its link".into()),
-        })
+        let message = "the code is created; listinvitations shows its link";
+        Ok(Reply::with_message(result, Some(message.into())))
     }
 
     fn save(&self, guard: LedgerGuard<'_>, changes: &[Change]) -> Result<(), String> {

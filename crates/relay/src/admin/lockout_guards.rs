@@ -95,6 +95,11 @@ impl Admin {
                      members or roles; change the member or the role instead"
                     .to_owned())
             }
+            Action::BanAddress(address) if Some(address.get().author) == self.own_pubkey() => Err(
+                "the relay signs this event, and without it clients would see outdated members \
+                     or roles; change the member or the role instead"
+                    .to_owned(),
+            ),
             Action::Block(range) => self.protected.check_block(range, caller),
             _ => Ok(()),
         }

@@ -72,7 +72,8 @@ impl Admin {
             events.len(),
             ByteSize(quota.used_bytes()),
             ByteSize(quota.bytes_max)
-        )))
+        ))
+        .having_removed(events.len()))
     }
 
     fn select_non_member_events(&self, params: &[Value]) -> anyhow::Result<Selection<'_>> {

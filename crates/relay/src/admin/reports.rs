@@ -45,7 +45,7 @@ pub(super) fn unmoderated_events(
             list.push(json!({ "id": id.to_string(), "reason": reasons.join(", ") }));
         }
     }
-    Ok(Reply { result: list.into(), message })
+    Ok(Reply::with_message(list.into(), message))
 }
 
 #[derive(Default)]
@@ -69,7 +69,7 @@ pub(super) fn reported_pubkeys(store: &Store, moderation: &Moderation) -> Result
     let entries = reported.into_iter().map(|(key, ReportedPerson { reasons, reporters })| {
         json!({ "pubkey": key, "reason": reasons.join(", "), "reporters": reporters.len() })
     });
-    Ok(Reply { result: entries.collect(), message })
+    Ok(Reply::with_message(entries.collect(), message))
 }
 
 impl Admin {

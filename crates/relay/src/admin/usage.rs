@@ -49,7 +49,7 @@ pub(super) fn top_authors(store: &Store, moderation: &Moderation) -> Result<Valu
             if let Some(event) = snapshot.get(Seq(seq))?
                 && !event.kind().is_gift_wrap()
                 && !moderation.banned_pubkeys.contains_key(&event.pubkey())
-                && !moderation.banned_events.contains_key(&event.id())
+                && !moderation.is_event_banned(event)
             {
                 let usage = authors.entry(event.pubkey()).or_default();
                 usage.events += 1;

@@ -72,6 +72,7 @@ struct PullPositions {
     tombstones: LogPosition,
     invitations: LogPosition,
     removals: LogPosition,
+    audit: LogPosition,
 }
 
 /// The HTTP and WebSocket connectors for a peer. Both trust the CAs in `cluster.ca_file`.
@@ -228,8 +229,16 @@ impl PeerNode {
             response.as_ref().is_ok_and(|it| it.collectors == node.sharding.collectors);
         node.sharding.record_participation(&self.url, participates);
         self.can_sign.store(response.as_ref().is_ok_and(|it| it.can_sign), Ordering::Relaxed);
-        let StatusResponse { status, digest, tombstones, invitations, removals, relay_key, .. } =
-            response?;
+        let StatusResponse {
+            status,
+            digest,
+            tombstones,
+            invitations,
+            removals,
+            relay_key,
+            audit,
+            ..
+        } = response?;
         if let Some(key) = relay_key {
             blocking(|| node.relay_key.adopt(&key)).await?;
         }
@@ -264,6 +273,9 @@ impl PeerNode {
         };
         self.pull_log(node, NodeRequest::Tombstones, &mut pulled.tombstones, tombstones, apply)
             .await?;
+        // Serving doesn't depend on the audit log, so a failure is left to the next poll.
+        let apply = |lines: &[String]| Ok(node.audit.merge(lines)?);
+        _ = self.pull_log(node, NodeRequest::Audit, &mut pulled.audit, audit, apply).await;
         Ok(status)
     }
 

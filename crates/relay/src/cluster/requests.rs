@@ -61,6 +61,8 @@ pub(super) enum NodeRequest {
     Removals(LogPosition),
     /// Pushes a removal log entry. The response says whether it was persisted.
     MergeRemoval(Entry),
+    /// Fetches a page of the audit log, starting at this position.
+    Audit(LogPosition),
     /// Marks an administrator's token as used (NIP-98). The response says whether it was unused.
     Claim {
         signature: String,
@@ -89,6 +91,9 @@ pub(super) struct StatusResponse {
     pub(super) position: Option<StreamPosition>,
     /// The end and the digest of the node's removal log.
     pub(super) removals: (LogPosition, u64),
+    /// The end of the node's audit log.
+    #[serde(default)]
+    pub(super) audit: LogPosition,
 }
 
 /// The error for a peer that responds with 503 because it is at its connection limit.
@@ -186,6 +191,7 @@ impl Node {
                     private_app_data: self.restrictions.app_data.clone(),
                     position,
                     removals: (self.removals.file.end(), self.removals.digest()),
+                    audit: self.audit.end(),
                 })
             }
             NodeRequest::Tombstones(from) => json!(self.tombstones.file.page(from)?),
@@ -194,6 +200,7 @@ impl Node {
             }
             NodeRequest::MergeInvitations(changes) => json!(self.merge_invitations(&changes)?),
             NodeRequest::Removals(from) => json!(self.removals.file.page(from)?),
+            NodeRequest::Audit(from) => json!(self.audit.page(from)?),
             NodeRequest::MergeRemoval(entry) => json!(self.merge_removals(vec![entry])?),
             NodeRequest::Decisions { skip } => {
                 let policy = self.app.policy.current();

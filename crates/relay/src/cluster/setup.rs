@@ -72,7 +72,8 @@ pub(crate) fn check_servers(config: &Config, runtime: &Runtime) -> anyhow::Resul
     Ok(runtime.block_on(servers.check_at_start())?)
 }
 
-fn own_address(settings: &Settings, listen: SocketAddr) -> anyhow::Result<RelayAddress> {
+/// This node's entry in `cluster.nodes`.
+pub fn own_address(settings: &Settings, listen: SocketAddr) -> anyhow::Result<RelayAddress> {
     let is_own = |addr: SocketAddr| match listen.ip().is_unspecified() {
         true => UdpSocket::bind((addr.ip(), 0)).is_ok(),
         false => addr.ip() == listen.ip(),

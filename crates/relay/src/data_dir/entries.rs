@@ -6,7 +6,7 @@ use zeolite_store::{ARCHIVING_FILE, DATA_FILE};
 
 use super::restore::origin;
 use super::{
-    EVICTION_FILE, LOADS_FILE, USED_REQUESTS_FILE, access, backup_copies, backup_status,
+    EVICTION_FILE, LOADS_FILE, USED_REQUESTS_FILE, access, audit, backup_copies, backup_status,
     crash_marker, forwarding, invitations, non_member_file, policy, relay_key, watermark_file,
 };
 
@@ -42,7 +42,7 @@ pub(super) enum Class {
 }
 
 /// A trailing `*` matches any suffix. A test compares this with `docs/internals/store-format.md`.
-const ENTRIES: [(&str, Class); 34] = [
+const ENTRIES: [(&str, Class); 35] = [
     (DATA_FILE, Class::Data),
     (MIRRORS_DIR, Class::Positions),
     (CONSUMERS_DIR, Class::Positions),
@@ -57,6 +57,7 @@ const ENTRIES: [(&str, Class); 34] = [
     (relay_key::FILE, Class::Identity),
     (ARCHIVING_FILE, Class::State),
     (backup_copies::DIR, Class::State),
+    (audit::FILE, Class::State),
     (EVICTION_FILE, Class::State),
     (LOADS_FILE, Class::State),
     (non_member_file::FILE, Class::State),

@@ -3,7 +3,7 @@
 //! | files | come from |
 //! |---|---|
 //! | bans, allowlist and relay key | depends on the [`Relation`] |
-//! | invitations, non-members' events and public ids | both, since their lines only add facts |
+//! | invitations, non-members' events, public ids and the audit log | both, since their lines only add facts |
 //! | access restrictions | both; the stricter ones apply |
 //! | the mark that the store archives | the current store if the backup is its own, or else either |
 //! | consumers' cursors and eviction state | the store whose `Seq` numbers are kept |
@@ -30,6 +30,7 @@ use self::members::Members;
 pub use self::members::{check_members, has_only_own_events, is_unused};
 use self::origin::Origin;
 pub use self::origin::{LABEL_BYTES_MAX, LABEL_FILE};
+use super::audit::{self, AuditLog};
 use super::entries::{CONSUMERS_DIR, MIRRORS_DIR, PUBLIC_IDS_FILE};
 use super::invitations::SavedLedger;
 use super::policy::{PolicyState, SavedModeration};
@@ -208,9 +209,10 @@ impl StateFiles {
         if relation == Relation::Same && !is_archiving(&self.db) {
             remove_if_present(&self.staging.join(ARCHIVING_FILE))?;
         }
-        for name in [non_member_file::FILE, PUBLIC_IDS_FILE] {
+        for name in [non_member_file::FILE, PUBLIC_IDS_FILE, audit::FILE] {
             self.merge_lines(name).with_context(|| format!("cannot merge {name}"))?;
         }
+        AuditLog::new(&self.staging, None).merge(&[]).context("cannot shorten the audit log")?;
         Ok(Policy::clone(&PolicyState::open(Rules::default(), &self.staging)?.current()))
     }
 

@@ -27,6 +27,7 @@ use super::start_lock;
 pub use crate::admin::{AccessSummary, Audience};
 use crate::conn::log::summarize_filters;
 use crate::data_dir::access;
+use crate::data_dir::audit::AuditEntry;
 pub use crate::http::status::RelayStatus;
 pub use crate::ingest::plugin::PolicyRefusal;
 use crate::ingest::{LoadSource, Upstream, Verification};
@@ -58,6 +59,7 @@ pub(super) enum Request {
         archived: Vec<EventId>,
         /// The filters that selected the events, for the log.
         filters: Option<String>,
+        audit: Option<Box<AuditEntry>>,
     },
     Mirror(Box<JobRequest>),
 }
@@ -127,19 +129,22 @@ impl RunningRelay {
     }
 
     /// Removes stored and archived events, blocking until that is committed. The relay logs the
-    /// filters that selected them.
+    /// filters that selected them, and adds `audit` to its audit log. Returns false if that failed.
     pub fn delete(
         &self,
         filters: &[Filter],
         seqs: &[Seq],
         archived: &[EventId],
-    ) -> anyhow::Result<()> {
+        audit: &AuditEntry,
+    ) -> anyhow::Result<bool> {
         let seqs = seqs.iter().map(|seq| seq.0).collect();
-        self.send_request(&Request::Delete {
+        let is_recorded: Value = self.send_request(&Request::Delete {
             seqs,
             archived: archived.to_vec(),
             filters: (!filters.is_empty()).then(|| summarize_filters(filters)),
-        })
+            audit: Some(Box::new(audit.clone())),
+        })?;
+        Ok(is_recorded == true)
     }
 
     fn send_request<T: DeserializeOwned>(&self, request: &Request) -> anyhow::Result<T> {

@@ -7,32 +7,42 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, unbounded};
 use tokio_util::sync::CancellationToken;
-use zeolite_proto::{EventId, EventRef, Filter, Seq, Timestamp};
-use zeolite_store::{ArchivePart, Removal, Scan, ScanState, SliceBudget, Store};
+use zeolite_proto::{Address, EventId, EventRef, Filter, PubKey, Seq, Timestamp};
+use zeolite_store::{
+    ArchivePart, ArchiveWalk, ReadError, Removal, Scan, ScanState, SliceBudget, Store,
+};
 
 use self::reposts::RepostSweep;
 use crate::data_dir::policy::PolicyState;
 use crate::ingest::AdmitterInput;
 use crate::limits::PURGE_BATCH_EVENTS;
 
+#[derive(Clone)]
+pub(crate) enum Ban {
+    Event(EventId),
+    Author(PubKey),
+    /// Every version of a replaceable or addressable event.
+    Address(Address),
+}
+
 /// A handle to the single background thread that removes banned events. A ban may cover millions of
 /// events, and thousands of bans may arrive in a row.
 #[derive(Clone)]
 pub(crate) struct Remover {
-    bans: Sender<ArchivePart>,
+    bans: Sender<Ban>,
     pub(crate) removal: Arc<RemovalThread>,
 }
 
 impl Remover {
     /// Returns the handle, and the receiver to pass to [`RemovalThread::run`].
-    pub(crate) fn new(removal: Arc<RemovalThread>) -> (Self, Receiver<ArchivePart>) {
+    pub(crate) fn new(removal: Arc<RemovalThread>) -> (Self, Receiver<Ban>) {
         let (bans, inbox) = unbounded();
         (Self { bans, removal }, inbox)
     }
 
     /// Removes a ban's events in the background, unless it is lifted first. The admitter rejects
     /// any that are still in flight.
-    pub(crate) fn remove_banned(&self, ban: ArchivePart) {
+    pub(crate) fn remove_banned(&self, ban: Ban) {
         let _stopping = self.bans.send(ban);
     }
 
@@ -62,7 +72,7 @@ pub(crate) struct RemovalThread {
 
 impl RemovalThread {
     /// Processes bans, retrying on failure, until every [`Remover`] is dropped.
-    pub(crate) fn run(&self, inbox: &Receiver<ArchivePart>) {
+    pub(crate) fn run(&self, inbox: &Receiver<Ban>) {
         let mut bans = Vec::new();
         let mut reposts = RepostSweep::default();
         let mut has_failed = false;
@@ -91,7 +101,7 @@ impl RemovalThread {
 
     /// Applies the pending bans, then one time slice of the repost sweep, so new bans aren't
     /// delayed.
-    fn step(&self, bans: &mut Vec<ArchivePart>, reposts: &mut RepostSweep) -> anyhow::Result<()> {
+    fn step(&self, bans: &mut Vec<Ban>, reposts: &mut RepostSweep) -> anyhow::Result<()> {
         if !bans.is_empty() {
             bans.chunks(BAN_BATCH_MAX).try_for_each(|part| self.remove(part.to_vec()))?;
             *bans = Vec::new();
@@ -104,24 +114,36 @@ impl RemovalThread {
         removed.inspect_err(|_| reposts.restart())
     }
 
-    fn remove(&self, mut bans: Vec<ArchivePart>) -> anyhow::Result<()> {
+    fn remove(&self, mut bans: Vec<Ban>) -> anyhow::Result<()> {
         let moderation = Arc::clone(&self.policy.current().moderation);
         bans.retain(|ban| match ban {
-            ArchivePart::Event(id) => moderation.banned_events.contains_key(id),
-            ArchivePart::Author(key) => moderation.banned_pubkeys.contains_key(key),
+            Ban::Event(id) => moderation.banned_events.contains_key(id),
+            Ban::Author(key) => moderation.banned_pubkeys.contains_key(key),
+            Ban::Address(address) => moderation.banned_event_addresses.contains_key(address),
         });
         let mut events = Vec::new();
         for ban in &bans {
             match ban {
-                ArchivePart::Event(id) => events.extend(self.find(id)?),
-                ArchivePart::Author(author) => {
+                Ban::Event(id) => events.extend(self.find(id)?),
+                Ban::Author(author) => {
                     self.remove_matching(Filter::new().authors([*author]), |_| true)?
+                }
+                Ban::Address(address) => {
+                    events.extend(stored_at(&self.store, address)?.into_iter().map(|(seq, _)| seq))
                 }
             }
         }
         self.remove_events(events)?;
         // Wipe the archive last, to catch events that were archived during the removals.
-        self.wipe_archive(bans)
+        let mut archived = Vec::new();
+        for ban in bans {
+            match ban {
+                Ban::Event(id) => archived.push(ArchivePart::Event(id)),
+                Ban::Author(key) => archived.push(ArchivePart::Author(key)),
+                Ban::Address(address) => archived.extend(archived_at(&self.store, &address)?),
+            }
+        }
+        self.wipe_archive(archived)
     }
 
     fn find(&self, id: &EventId) -> anyhow::Result<Option<Seq>> {
@@ -171,6 +193,36 @@ impl RemovalThread {
     }
 }
 
+/// The stored version of an address, even if it has expired.
+pub(crate) fn stored_at(
+    store: &Store,
+    address: &Address,
+) -> Result<Vec<(Seq, EventId)>, ReadError> {
+    let mut found = Vec::new();
+    let mut scan = Scan::of_everything(store, &[address.to_filter()]);
+    scan.slice(Timestamp(0), SliceBudget::UNLIMITED, &mut |seq, event| {
+        // The filter also matches a second `d` tag, which is no part of an event's address.
+        found.extend((event.address().as_ref() == Some(address)).then(|| (seq, event.id())));
+        true
+    })?;
+    Ok(found)
+}
+
+/// The archived versions of an address.
+pub fn archived_at(store: &Store, address: &Address) -> Result<Vec<ArchivePart>, ReadError> {
+    let mut found = Vec::new();
+    let mut walk = ArchiveWalk::of_authors(store, &address.author, &address.author);
+    let mut add = |_, event: EventRef<'_>| {
+        if event.address().as_ref() == Some(address) {
+            found.push(ArchivePart::Event(event.id()));
+        }
+        true
+    };
+    let budget = SliceBudget { events_max: PURGE_BATCH_EVENTS, ..SliceBudget::UNLIMITED };
+    while walk.slice(budget, &mut add)? {}
+    Ok(found)
+}
+
 #[cfg(test)]
 mod tests {
     use zeolite_policy::Rules;
@@ -192,7 +244,7 @@ mod tests {
         let removal = Arc::new(RemovalThread { store, admitter, policy, stopping });
         let (remover, inbox) = Remover::new(Arc::clone(&removal));
         let thread = std::thread::spawn(move || removal.run(&inbox));
-        remover.remove_banned(ArchivePart::Author(key));
+        remover.remove_banned(Ban::Author(key));
         for attempt in ["the first attempt", "the second attempt"] {
             // Dropping the request without acknowledging it simulates a failure.
             eventually(attempt, || requests.try_recv().is_ok());

@@ -8,12 +8,18 @@ use serde_json::Value;
 use zeolite_proto::{Filter, PubKey, Timestamp, decode_bech32};
 
 use super::keys::{Entity, parse_entity};
-use super::{ValueError, date, event_id, kind, pubkey, tidy, time};
+use super::{ValueError, date, event_address, event_id, kind, pubkey, tidy, time};
 use crate::secrets::{SECRET_KEY, excerpt, has_secret, hide_possible_secrets, hide_secrets};
 
 /// Parses one filter. Keys, ids and times may use any format that this module accepts, and a single
-/// value may replace a list. Ages such as `30d` are relative to `now`, and require it.
+/// value may replace a list. Ages such as `30d` are relative to `now`, and require it. An event
+/// address stands for the filter that finds it.
 pub fn filter(text: &str, now: Option<Timestamp>) -> Result<Filter, ValueError> {
+    if !tidy(text).starts_with(['{', '['])
+        && let Some(address) = event_address(text)
+    {
+        return Ok(address?.to_filter());
+    }
     let mut fields = Vec::new();
     for (name, value) in read_fields(tidy(text))? {
         let value = read_field(&name, value, now)

@@ -1,6 +1,8 @@
 //! Parses pubkeys, event ids and event addresses in the formats clients show (NIP-19, NIP-21).
 
-use zeolite_proto::{EventId, PubKey, bech32_tlv_values, decode_bech32, decode_bech32_tlv};
+use zeolite_proto::{
+    Address, EventId, PubKey, bech32_tlv_values, decode_bech32, decode_bech32_tlv,
+};
 
 use super::{ValueError, tidy};
 use crate::secrets::{SECRET_KEY, has_secret};
@@ -48,6 +50,20 @@ pub fn event_id(text: &str) -> Result<EventId, ValueError> {
             "an naddr names whichever version of an event is the newest, and holds no id; copy \
              the event's id or nevent",
         )),
+    }
+}
+
+/// Parses an event address from an `naddr`, or from `kind:pubkey:d`. Returns `None` if the text is
+/// not meant as either.
+pub fn event_address(text: &str) -> Option<Result<Address, ValueError>> {
+    // Don't tidy this form: `d` may be any text, even a link with a NIP-19 code.
+    if let Ok(address) = text.parse() {
+        return Some(Ok(address));
+    }
+    match parse_entity(text) {
+        Ok(Entity::Address(address)) => Some(address.parse().map_err(ValueError::new)),
+        Err(error) if text.to_ascii_lowercase().contains("naddr1") => Some(Err(error)),
+        _ => None,
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use zeolite_policy::Moderation;
 use zeolite_proto::{EventRef, Timestamp};
 use zeolite_relay::cli::clock::now;
+use zeolite_relay::cli::restore::archived_at;
 use zeolite_store::{
     ArchivePart, DATA_FILE, MergeReport, Removal, RepairSource, Store, Writer, create_private_file,
 };
@@ -33,9 +34,12 @@ pub(super) fn remove_banned(
 ) -> anyhow::Result<u64> {
     let authors = bans.banned_pubkeys.keys().copied().map(ArchivePart::Author);
     let events = bans.banned_events.keys().copied().map(ArchivePart::Event);
-    let archived: Vec<ArchivePart> = authors.chain(events).collect();
-    if archived.is_empty() {
+    let mut archived: Vec<ArchivePart> = authors.chain(events).collect();
+    if !bans.has_bans() {
         return Ok(0);
+    }
+    for address in bans.banned_event_addresses.keys() {
+        archived.extend(archived_at(store, address)?);
     }
     let mut removed = 0;
     let mut cursor = EventCursor::log_order(store, &[])?;
@@ -75,6 +79,6 @@ pub(super) fn finish(mut writer: Writer) -> anyhow::Result<()> {
 
 fn is_banned(bans: &Moderation, event: EventRef<'_>) -> bool {
     bans.banned_pubkeys.contains_key(&event.pubkey())
-        || bans.banned_events.contains_key(&event.id())
+        || bans.is_event_banned(event)
         || bans.is_repost_of_banned(event)
 }

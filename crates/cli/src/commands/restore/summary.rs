@@ -79,7 +79,9 @@ fn count(number: u64, what: &str) {
 /// Describes the restored members and bans, and how they differ from the backup's.
 pub(super) fn describe_members(restored: &Moderation, backup: Option<&Moderation>) -> Vec<String> {
     let allowed = restored.allowed_pubkeys().count();
-    let bans = restored.banned_pubkeys.len() + restored.banned_events.len();
+    let bans = restored.banned_pubkeys.len()
+        + restored.banned_events.len()
+        + restored.banned_event_addresses.len();
     let invited = restored.guests().count();
     let mut lines =
         vec![format!("Allowlisted keys: {allowed}. Invited members: {invited}. Bans: {bans}.")];
@@ -87,7 +89,9 @@ pub(super) fn describe_members(restored: &Moderation, backup: Option<&Moderation
     let removed = backup.allowed_pubkeys().filter(|key| !restored.is_allowed(key)).count();
     let keys = backup.banned_pubkeys.keys().filter(|it| !restored.banned_pubkeys.contains_key(it));
     let ids = backup.banned_events.keys().filter(|it| !restored.banned_events.contains_key(it));
-    let lifted = keys.count() + ids.count();
+    let addresses = backup.banned_event_addresses.keys();
+    let addresses = addresses.filter(|it| !restored.banned_event_addresses.contains_key(it));
+    let lifted = keys.count() + ids.count() + addresses.count();
     if removed + lifted > 0 {
         lines.push(format!(
             "Keys removed from the allowlist since the backup: {removed}. Bans lifted since: \

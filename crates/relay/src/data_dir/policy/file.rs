@@ -15,6 +15,7 @@ use zeolite_policy::Moderation;
 use zeolite_proto::PubKey;
 
 use super::FILE;
+use crate::data_dir::audit::{AuditEntry, AuditLog};
 use crate::data_dir::{backup_copies, read_file, read_json, replace_file, write_json};
 
 #[derive(Serialize, Deserialize)]
@@ -126,6 +127,9 @@ impl ModerationFile {
                     return Ok(());
                 }
                 log_outside_change(&spare, moderation);
+                // A failure is logged, and must not keep the relay from starting.
+                _ = AuditLog::new(&self.dir, None)
+                    .record(vec![AuditEntry::new(None, "edit", FILE)]);
                 self.record_removed_keys(&spare, moderation);
             }
         }
@@ -192,9 +196,11 @@ pub(super) fn read_backup(dir: &Path) -> anyhow::Result<Option<(Moderation, BTre
 
 fn log_outside_change(old: &Moderation, new: &Moderation) {
     let events = old.banned_events.keys().filter(|id| !new.banned_events.contains_key(id));
+    let addresses = old.banned_event_addresses.keys();
+    let addresses = addresses.filter(|address| !new.banned_event_addresses.contains_key(address));
     let blocked: BTreeSet<_> = new.blocked_networks().collect();
     tracing::warn!(
-        unbanned_events = events.count(),
+        unbanned_events = events.count() + addresses.count(),
         unblocked_ranges = old.blocked_networks().filter(|range| !blocked.contains(range)).count(),
         kinds_no_longer_disallowed = old.disallowed_kinds.difference(&new.disallowed_kinds).count(),
         added_members = new.allowed_pubkeys().filter(|key| !old.is_allowed(key)).count(),

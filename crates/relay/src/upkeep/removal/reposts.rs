@@ -24,6 +24,7 @@ pub(crate) fn count_reposts(
     let filters = [
         reposts().limit(UNTAGGED_REPOSTS_SCANNED_MAX),
         reposts().tag('e', ban.banned_events.keys()),
+        reposts().tag('a', ban.banned_event_addresses.keys()),
         reposts().tag('p', ban.banned_pubkeys.keys()),
     ];
     let mut scan = Scan::of_everything(store, &filters);
