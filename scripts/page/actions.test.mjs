@@ -134,7 +134,7 @@ test('an invalid entry is rejected before a confirmation or signature, and messa
     for (const [list, label, entry, expected] of [
       ['Banned authors', 'Public key', `${alice.npub.slice(0, -1)}b`, 'Enter a public key'],
       ['Banned authors', 'Public key', `nsec1${'q'.repeat(58)}`, 'That is a secret key'],
-      ['Banned events', 'Event id', alice.npub, 'Enter an event id'],
+      ['Banned events', 'Event id or naddr', alice.npub, 'Enter an event id'],
       ['Blocked addresses', 'Address or range', 'everyone', 'Enter an IP address'],
       ['Disallowed kinds', 'Kind', '70000', 'Enter a kind'],
     ]) {
@@ -151,7 +151,7 @@ test('an invalid entry is rejected before a confirmation or signature, and messa
     await addEntry(tab, 'Blocked addresses', 'Address or range', '127.0.0.1')
     await click('Confirm')
     await dismiss('it would block you')
-    await addEntry(tab, 'Banned events', 'Event id', note.id)
+    await addEntry(tab, 'Banned events', 'Event id or naddr', note.id)
     for (const text of ['Look at my beans', alice.npub.slice(0, 12)]) await see(text, '#confirm')
   })
 })

@@ -143,7 +143,7 @@ test('an administrator decides on reports, sees usage, and edits lists and names
     await see('2 connections · 4 events', '#view li:has-text("127.0.0.1")')
     await click('Lists')
     for (const [list, label, entry, undo, refused] of [
-      ['Banned events', 'Event id', spam.id, 'Unban', spam],
+      ['Banned events', 'Event id or naddr', spam.id, 'Unban', spam],
       ['Banned authors', 'Public key', spammer.npub, 'Unban', spammer.event(1, 'more')],
       ['Blocked addresses', 'Address or range', '192.0.2.0/24', 'Unblock'],
       ['Disallowed kinds', 'Kind', '0', 'Remove', profile],

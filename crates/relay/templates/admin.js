@@ -4,13 +4,14 @@
 const VIEWS = {
   ...($('invitation-form') && { Invitations: invitationsView, Members: membersView }),
   Reports: reportsView, Usage: usageView, Upstreams: upstreamsView, Members: membersView, Lists: listsView, Names: namesView,
+  'Audit log': auditView,
 }
 
 /** The methods of each list, and what its entries are. */
 const LISTS = {
   'Banned authors': { list: 'listbannedpubkeys', add: 'banpubkey', remove: ['Unban', 'unbanpubkey'], entry: 'Public key' },
   'Allowed authors': { list: 'listallowedpubkeys', add: 'allowpubkey', remove: ['Remove', 'unallowpubkey'], entry: 'Public key' },
-  'Banned events': { list: 'listbannedevents', add: 'banevent', remove: ['Unban', 'unbanevent'], entry: 'Event id' },
+  'Banned events': { list: 'listbannedevents', add: 'banevent', remove: ['Unban', 'unbanevent'], entry: 'Event id or naddr' },
   'Blocked addresses': { list: 'listblockedips', add: 'blockip', remove: ['Unblock', 'unblockip'], entry: 'Address or range' },
   'Allowed kinds': { list: 'listallowedkinds', add: 'allowkind', remove: ['Remove', 'unallowkind'], entry: 'Kind' },
   'Disallowed kinds': { list: 'listdisallowedkinds', add: 'disallowkind', remove: ['Remove', 'undisallowkind'], entry: 'Kind' },
@@ -59,7 +60,8 @@ async function subjectOf(method, target) {
   if (method.endsWith('pubkey')) return person(target)
   if (method.endsWith('kind')) return element('p', `Kind ${target}`, KIND_NAMES[target] && ` (${KIND_NAMES[target]})`)
   if (method !== 'banevent') return element('code', target)
-  const [event] = await storedEvents({ ids: [target] }).catch(error => (deniesAccess(error) ? [] : Promise.reject(error)))
+  const filter = isHex32(target) ? { ids: [target] } : (await askRelay(`?${new URLSearchParams({ filter: target })}`)).filter
+  const [event] = await storedEvents(filter).catch(error => (deniesAccess(error) ? [] : Promise.reject(error)))
   return event ? eventArticle(event) : element('p', 'This event is not stored, or you may not read it: ', element('code', target))
 }
 
@@ -67,6 +69,7 @@ async function subjectOf(method, target) {
 async function decision(method, target, subject) {
   if (method === 'banpubkey' && protectionOf(target)) throw new Error(protectionOf(target))
   const question = QUESTIONS[method] && { ...QUESTIONS[method], subject: subject ?? (await subjectOf(method, target)) }
+  if (method === 'banevent' && !isHex32(target)) question.text += ' Its later versions are rejected too.'
   if (question && target === SIGNER_KIND) question.text += ` ${SIGNER_WARNING}`
   return { method, params: [target], question }
 }
@@ -252,7 +255,7 @@ function listsView(name = Object.keys(LISTS)[0]) {
   }))
   const entries = entryList(item => {
     const target = item.pubkey ?? item.id ?? item.ip ?? item
-    const subject = item.pubkey ? person(target) : element('code', String(target))
+    const subject = item.pubkey ? person(target) : element('code', quoted(String(target)))
     return entryRow(subject, item.reason ? quoted(item.reason) : KIND_NAMES[target], decisionButton(...remove, target))
   })
   return {

@@ -94,6 +94,7 @@ declare function abortQuery(error: RelayError): void
 declare function authorButtons(pubkey: string): Child[]
 declare function banButtons(event: NostrEvent | { id: string }): Child[]
 declare function entryRow(subject: Node, detail: Child[], buttons: Child[]): HTMLElement
+declare function fieldForm(label: string, action: string, submit: (text: string) => unknown, input?: HTMLElement): HTMLElement
 declare function shortCode(code: string): HTMLElement
 
 // The typed scripts
@@ -110,10 +111,12 @@ declare const onChange: typeof import('./freshness.js').onChange
 
 type Reply = import('./actions.js').Reply
 declare const actionButton: typeof import('./actions.js').actionButton
+declare const attempt: typeof import('./actions.js').attempt
 declare const entryList: typeof import('./actions.js').entryList
 declare const isJustBanned: typeof import('./actions.js').isJustBanned
 declare const perform: typeof import('./actions.js').perform
 declare const reworded: typeof import('./actions.js').reworded
+declare const showView: typeof import('./actions.js').showView
 
 declare const copyField: typeof import('./sharing.js').copyField
 declare const fromTemplate: typeof import('./sharing.js').fromTemplate

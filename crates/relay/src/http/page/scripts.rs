@@ -40,6 +40,7 @@ const COMMON_SCRIPTS: &str = concat!(
     include_str!("../../../templates/signer.js"),
     include_str!("../../../templates/actions.js"),
     include_str!("../../../templates/reports.js"),
+    include_str!("../../../templates/audit.js"),
     include_str!("../../../templates/admin.js"),
     include_str!("../../../templates/notes.js"),
     include_str!("../../../templates/member.js"),
