@@ -90,6 +90,8 @@ pub(super) struct CatchUp {
     planned_limits: ListLimits,
     /// The rejection that disabled NIP-77 until the next audit.
     no_negentropy: Option<Refused>,
+    /// NIP-77 is disabled because the upstream did not serve the events that it had listed.
+    has_unserved_ids: bool,
     /// A request for the kept events behind the store's horizon has failed, so windows are not cut.
     ignores_horizon: bool,
     /// The windows that are synced by pagination instead of NIP-77.
@@ -122,6 +124,7 @@ impl CatchUp {
             trigger: Trigger::Initial,
             planned_limits: ListLimits::default(),
             no_negentropy: None,
+            has_unserved_ids: false,
             ignores_horizon: false,
             paged: Vec::new(),
             interrupted_checks: 0,
@@ -187,6 +190,7 @@ impl CatchUp {
     /// Allows NIP-77 and rejected events to be retried.
     pub(super) fn allow_retries(&mut self, known: &mut LearnedLimits) {
         self.no_negentropy = None;
+        self.has_unserved_ids = false;
         self.last_retry_connection = 0;
         known.forget_no_negentropy();
     }
@@ -362,7 +366,11 @@ impl CatchUp {
             self.no_negentropy = ctx.peer.known().no_negentropy(ctx.peer.wall());
         }
         let reason = reason.or(self.no_negentropy.clone().map(Observation::NoNegentropy));
-        if reason.is_some() || self.settings.mode == Mode::Req {
+        // A comparison would take the events of an upstream that is still silent for withheld ones.
+        let is_suspect = self.settings.mode == Mode::Auto
+            && self.settings.dir.is_down()
+            && ctx.coverage.was_silent(&windows);
+        if reason.is_some() || self.settings.mode == Mode::Req || is_suspect {
             reason.into_iter().for_each(|reason| ctx.evidence.add(reason));
             windows.retain(|window| window.chunk.role != Role::EarlyDeletions);
             return self.start_paginating(windows, ctx);
@@ -422,13 +430,10 @@ impl CatchUp {
         }
         ctx.coverage.inherit_from_parents(&windows, ctx.peer.wall());
         ctx.coverage.expire(&windows, ctx.peer.wall());
-        Stage::Paginating(Box::new(Paginating::new(
-            windows,
-            self.settings.dry_run,
-            audit_s,
-            effort,
-            ctx,
-        )))
+        let expects_events = self.has_unserved_ids || ctx.coverage.was_silent(&windows);
+        let mut paginating = Paginating::new(windows, self.settings.dry_run, audit_s, effort, ctx);
+        paginating.expects_events = expects_events;
+        Stage::Paginating(Box::new(paginating))
     }
 
     fn start_uploading(&self, ctx: &mut Context<'_>) -> Stage {
@@ -533,6 +538,7 @@ impl CatchUp {
     fn fall_back_to_pages(&mut self, refused: Refused, ctx: &mut Context<'_>) {
         let text = format!("it does not give events by id: {}", refused.text);
         self.no_negentropy = Some(Refused::new(refused.kind, text));
+        self.has_unserved_ids = refused.kind != Refusal::Auth;
         self.plan(ctx);
         if refused.kind == Refusal::Auth {
             ctx.evidence.add(Observation::AuthRequired(refused.text));

@@ -6,6 +6,7 @@
 #![allow(missing_docs, reason = "a test crate has no callers")]
 
 mod age_limits;
+mod bare_eose;
 mod convergence;
 mod coverage;
 mod floods;

@@ -73,6 +73,12 @@ impl Simulator<'_> {
         self.local.store.query(&Filter::default()).len()
     }
 
+    /// The names of the causes that fail the mirror.
+    pub(crate) fn failures(&self) -> Vec<&'static str> {
+        let failures = self.machine.progress().findings.iter().filter(|it| it.is_failure);
+        failures.map(|finding| finding.cause.name()).collect()
+    }
+
     /// The text of the finding with this cause.
     pub(crate) fn finding(&self, cause: Cause) -> Option<&str> {
         let findings = &self.machine.progress().findings;

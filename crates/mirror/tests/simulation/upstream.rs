@@ -32,7 +32,7 @@ pub(crate) use self::profile::Profile;
 use self::profile::RateCounter;
 pub(crate) use self::writes::EventRate;
 use crate::store::Store;
-use crate::upstream_behaviour::{Behaviour, Negentropy, OversizeResponse, RejectionStyle};
+use crate::upstream_behaviour::{AndTags, Behaviour, Negentropy, OversizeResponse, RejectionStyle};
 
 const PRIVATE_KINDS: [u16; 2] = [4, 1059];
 
@@ -67,6 +67,8 @@ pub(crate) struct Upstream {
     pub unasked: Option<Event>,
     /// Number of stored events sent to the mirror.
     pub served: usize,
+    /// Number of `REQ`s received.
+    pub requests: usize,
     /// The filters of all `REQ`s.
     pub requested: Vec<Filter>,
     /// The time of each rejected request.
@@ -98,6 +100,7 @@ impl Upstream {
             accepted_bytes: 0,
             unasked: None,
             served: 0,
+            requests: 0,
             requested: Vec::new(),
             rejections: Vec::new(),
             now: Duration::ZERO,
@@ -150,6 +153,9 @@ impl Upstream {
         let is_unbounded = behaviour.ignores_zero_until && filter.until == Some(Timestamp(0));
         if behaviour.ignores_until || is_unbounded {
             filter.until = None;
+        }
+        if behaviour.and_tags == AndTags::Ignored {
+            filter.tags = filter.tags.into_iter().filter(|tag| !tag.all).collect();
         }
         if behaviour.ignores_since {
             filter.since = None;
@@ -361,6 +367,10 @@ impl Upstream {
         rng: &mut TestRng,
     ) {
         self.requested.extend(filters.iter().cloned());
+        self.requests += 1;
+        if self.behaviour.bare_requests.contains(&(self.requests - 1)) {
+            return send(sub.as_str(), &RelayMsg::Eose(sub, EoseHint::None), out);
+        }
         if let Some(reason) = filters.iter().find_map(|filter| self.rejection_reason(filter, out)) {
             return self.reject_request(sub, reason, out);
         }
@@ -426,6 +436,8 @@ impl Upstream {
             Some(Reason::error("too many kinds"))
         } else if filter.authors.as_deref().is_some_and(|keys| keys.len() > behaviour.authors_max) {
             Some(Reason::invalid("this filter is not allowed"))
+        } else if behaviour.and_tags == AndTags::Rejected && filter.tags.iter().any(|tag| tag.all) {
+            Some(Reason::invalid("unrecognised filter item"))
         } else if behaviour.rejects_empty_filter && filter.value_count() == 0 {
             Some(Reason::blocked("no empty filters"))
         } else if behaviour.rejects_id_filters && filter.ids.is_some() {
@@ -516,7 +528,10 @@ impl Upstream {
         }
         if events.len() > cap {
             self.rejections.push(self.now);
-            let reason = Reason::blocked("too many query results");
+            let reason = match self.behaviour.large_set_rate_limit {
+                Some(text) => Reason::new(Prefix::RateLimited, text),
+                None => Reason::blocked("too many query results"),
+            };
             let stated = reports_cap.then_some(cap as u64);
             return send(sub.as_str(), &RelayMsg::NegErr(sub.as_str(), reason, stated), out);
         }

@@ -42,6 +42,13 @@ pub(crate) enum RejectionStyle {
     Eose,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AndTags {
+    Supported,
+    Ignored,
+    Rejected,
+}
+
 /// What a relay does with a message above its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OversizeResponse {
@@ -122,6 +129,12 @@ pub(crate) struct Behaviour {
     pub style: RejectionStyle,
     /// A period during which every `REQ` fails with an error.
     pub outage: Range<Duration>,
+    /// The `REQ`s, counted from zero, that get only an `EOSE`.
+    pub bare_requests: Range<usize>,
+    /// The message with which a NIP-77 set above the cap is rate-limited, instead of blocked.
+    pub large_set_rate_limit: Option<&'static str>,
+    /// How it treats `&t` (NIP-91).
+    pub and_tags: AndTags,
     pub ignores_until: bool,
     pub ignores_since: bool,
     pub ignores_limit: bool,
@@ -189,6 +202,9 @@ impl Default for Behaviour {
             kind_rejection: None,
             style: RejectionStyle::Closed,
             outage: Duration::ZERO..Duration::ZERO,
+            bare_requests: 0..0,
+            large_set_rate_limit: None,
+            and_tags: AndTags::Supported,
             ignores_until: false,
             ignores_since: false,
             ignores_limit: false,

@@ -59,6 +59,16 @@ pub(super) struct Paginating {
     dense_seconds: Vec<Window>,
     /// In a dry run, the pending comparisons of pages with the local set.
     lists: HashSet<ComparisonId>,
+    /// Spans of synced chunks for which the upstream returned nothing. They count as read only if it
+    /// returns an event afterwards, as a working relay does in the rescan.
+    empty_spans: Vec<Window>,
+    /// `Paging::pages_with_events` at the start of the stage, and after the latest empty span.
+    served_at_start: u64,
+    served_at_empty_span: u64,
+    /// The upstream is known to have events that it has not served, so it must not appear empty.
+    pub expects_events: bool,
+    /// The upstream has stopped returning events in this stage.
+    is_silent: bool,
     refusals: u32,
     local_failure_counter: LocalFailureCounter,
     pub replan_reason: Option<ReplanReason>,
@@ -91,6 +101,11 @@ impl Paginating {
             remainders: Vec::new(),
             dense_seconds: Vec::new(),
             lists: HashSet::new(),
+            empty_spans: Vec::new(),
+            served_at_start: ctx.peer.paging.pages_with_events,
+            served_at_empty_span: 0,
+            expects_events: false,
+            is_silent: false,
             refusals: 0,
             local_failure_counter: LocalFailureCounter::new(ctx),
             replan_reason: None,
@@ -127,7 +142,10 @@ impl Paginating {
                 {
                     Pass::Start
                 }
-                Pass::Rescan(_) => return true,
+                Pass::Rescan(_) => {
+                    self.judge_empty_responses(ctx);
+                    return true;
+                }
             };
             self.pass = pass;
             match pass {
@@ -145,6 +163,26 @@ impl Paginating {
             }
         }
         false
+    }
+
+    fn judge_empty_responses(&mut self, ctx: &mut Context<'_>) {
+        let served = ctx.peer.paging.pages_with_events;
+        if self.expects_events && served == self.served_at_start {
+            ctx.evidence.add(Observation::Unread { span: Span::ALL, flaw: PagingFlaw::Silent });
+            self.is_silent = true;
+        }
+        if self.is_silent || self.expects_events {
+            for window in &self.windows {
+                ctx.coverage.set_silent(window, self.is_silent, self.began_at);
+            }
+        }
+        for window in std::mem::take(&mut self.empty_spans) {
+            if served > self.served_at_empty_span {
+                self.record_read(&window, Vec::new(), ctx);
+            } else {
+                ctx.evidence.add(Observation::ReturnedNothing);
+            }
+        }
     }
 
     fn read_unsynced(&self, role: Role, ctx: &mut Context<'_>) {
@@ -253,6 +291,7 @@ impl Paginating {
             PageEvent::Read(window, items) => self.handle_read(&window, items, ctx),
             PageEvent::Unread(window, flaw) => {
                 ctx.transfers.counts.dense_seconds += u64::from(flaw == PagingFlaw::Dense);
+                self.is_silent |= flaw == PagingFlaw::Silent;
                 ctx.coverage.exclude(&window);
                 ctx.evidence.add(Observation::Unread { span: window.span, flaw });
             }
@@ -282,6 +321,18 @@ impl Paginating {
 
     fn handle_read(&mut self, window: &Window, items: Vec<EventKey>, ctx: &mut Context<'_>) {
         self.refusals = 0;
+        let awaits_rescan = self.effort == CheckEffort::Full
+            && matches!(self.pass, Pass::Whole(_))
+            && self.newest.contains_key(&window.chunk.key);
+        if items.is_empty() && (awaits_rescan || self.expects_events) {
+            self.served_at_empty_span = ctx.peer.paging.pages_with_events;
+            self.empty_spans.push(window.clone());
+        } else {
+            self.record_read(window, items, ctx);
+        }
+    }
+
+    fn record_read(&mut self, window: &Window, items: Vec<EventKey>, ctx: &mut Context<'_>) {
         ctx.evidence.add(Observation::ReturnedEvents);
         if !self.is_dry_run {
             ctx.coverage.stage(window, &items, self.began_at, ctx.transfers.inbox.take_ticket());

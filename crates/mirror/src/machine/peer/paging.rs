@@ -90,6 +90,8 @@ pub(in crate::machine) struct Paging {
     /// How many more pages use the reduced size, and how often that size has been imposed.
     reduced_pages_left: u64,
     reductions: u32,
+    /// How many pages have held an event.
+    pub pages_with_events: u64,
     events: VecDeque<PageEvent>,
 }
 
@@ -145,7 +147,8 @@ impl Paging {
 
     pub(super) fn clear(&mut self, client: &mut Client) {
         self.pages().for_each(|(request, _)| client.close(*request));
-        *self = Self { filters_max: self.filters_max, ..Self::new(&self.limits) };
+        let Self { filters_max, pages_with_events, .. } = *self;
+        *self = Self { filters_max, pages_with_events, ..Self::new(&self.limits) };
     }
 
     fn sizes(&self, client: &Client) -> PageSizes {
@@ -320,6 +323,7 @@ impl Paging {
         if far_exceeds_limit(page.len(), page.limit * page.filters().len()) {
             client.known_mut().quirks_mut().ignores_limit = true;
         }
+        self.pages_with_events += u64::from(page.len() > 0);
         // Every page counts as progress, because a reader's page count is bounded.
         client.note_gain();
         let sizes = self.sizes(client);

@@ -27,6 +27,8 @@ pub(in crate::machine) enum PagingFlaw {
     Hidden,
     /// The relay returns nothing for the filter, but returns events for a narrower one.
     OnlyNarrow,
+    /// The relay returns nothing, not even events that it has served or listed.
+    Silent,
 }
 
 /// A fact about either side that may affect the result. Strings usually quote the relay's message.
@@ -133,9 +135,10 @@ impl Observation {
             Self::Unread { flaw: PagingFlaw::Unsteady, .. } | Self::StillDiffers { .. } => {
                 Cause::Unsteady
             }
-            Self::Unread { flaw: PagingFlaw::Hidden | PagingFlaw::OnlyNarrow, .. } => {
-                Cause::EmptyAnswers
-            }
+            Self::Unread {
+                flaw: PagingFlaw::Hidden | PagingFlaw::OnlyNarrow | PagingFlaw::Silent,
+                ..
+            } => Cause::EmptyAnswers,
             Self::NoNegentropy(_) => Cause::NoNegentropy,
             Self::SecondTooLarge { .. } => Cause::LargeSet,
             Self::Contradicted(_) => Cause::Contradicted,

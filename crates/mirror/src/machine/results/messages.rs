@@ -82,6 +82,9 @@ pub(super) fn describe(
             "if the copy will not be publicly readable, pass --auth-key-file with a key that may \
              read them, or import an export of that relay"
         }
+        Observation::Unread { flaw: PagingFlaw::Silent, .. } => {
+            "run the mirror again when that relay has recovered, or with --full if it has been emptied"
+        }
         Observation::Protected if subject == SyncSubject::People => {
             "to keep an author's protected events, name that author in --people"
         }
@@ -116,6 +119,9 @@ fn message_for(observation: &Observation) -> String {
                 PagingFlaw::Unsteady => "the upstream gives different answers to the same request",
                 PagingFlaw::Hidden => {
                     "the upstream fills whole pages there with events that it hides"
+                }
+                PagingFlaw::Silent => {
+                    "the upstream no longer returns even the events that it has shown"
                 }
                 PagingFlaw::OnlyNarrow => {
                     "the upstream shows nothing for this filter, and events for a narrower one"

@@ -75,6 +75,9 @@ pub(in crate::machine) struct ChunkCoverage {
     past_until: Option<u64>,
     /// The Unix time at which a span was last added.
     used_at: u64,
+    /// The upstream has stopped returning events, so its empty responses prove nothing.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_silent: bool,
     /// The people of a collector's chunk, so that later chunks can inherit its spans.
     #[serde(skip_serializing_if = "Option::is_none")]
     members: Option<FilterPeople>,
@@ -133,6 +136,23 @@ impl Coverage {
 
     pub(in crate::machine) fn has(&self, chunk: ChunkKey) -> bool {
         self.chunks.get(&chunk).is_some_and(|covered| !covered.spans.is_empty())
+    }
+
+    /// Whether the upstream had stopped returning events when one of these windows was last read.
+    pub(in crate::machine) fn was_silent(&self, windows: &[Window]) -> bool {
+        windows.iter().filter_map(|it| self.chunks.get(&it.chunk.key)).any(|it| it.is_silent)
+    }
+
+    pub(in crate::machine) fn set_silent(
+        &mut self,
+        window: &Window,
+        is_silent: bool,
+        wall: Timestamp,
+    ) {
+        let covered = self.chunks.entry(window.chunk.key).or_default();
+        covered.is_silent = is_silent;
+        covered.used_at = wall.0;
+        self.changes += 1;
     }
 
     /// The unread parts of a window, newest first.

@@ -1,14 +1,15 @@
 //! Paginates through one time span, newest first, and decides whether it was read completely.
 //!
 //! ```text
-//!   Page --nothing new--> ProbeBoundary --nothing older--> Below --empty--> Search --> Narrow
+//!   Page --nothing new--> ProbeBoundary --nothing older--> Below --empty--> Search --> Narrow or Confirm
 //!    ^ |                    |                                |                |          |
 //!    +-+--------------------+------------ events ------------+----------------+----------+
 //! ```
 //!
 //! Each page overlaps the previous one by a few events. This keeps events that share the last timestamp from being
 //! skipped, and exposes a relay whose responses are inconsistent. A short page proves nothing. A span is complete when
-//! a page reaches below it, when the relay says so (NIP-67), or when every way of requesting older events returns none.
+//! a page reaches below it, when the relay says so (NIP-67), or when every way of requesting older events returns none
+//! although the relay still returns a known event.
 
 mod end_of_span;
 mod stall;
@@ -31,6 +32,9 @@ const SMALL_LIMIT: usize = 4;
 
 /// The first `limit` for a recent gap. It is large, so that hidden events do not fill the page.
 const RECENT_GAP_LIMIT: usize = 100;
+
+/// The `limit` for requesting a known event again, which leaves room for some hidden events.
+const CONFIRM_LIMIT: usize = 32;
 
 /// The factor by which the limit grows after a page with new events.
 const LIMIT_GROWTH: usize = 8;
@@ -97,6 +101,8 @@ enum Step {
     Search(BackwardSearch),
     /// Tries a narrower filter, because the relay has returned no events at all.
     Narrow,
+    /// Requests the known event with this timestamp again. A broken relay returns nothing for any request.
+    Confirm(u64),
     Done,
 }
 
@@ -125,6 +131,12 @@ pub(super) struct Pager {
     /// A page was requested on the assumption that `since` and `until` are inclusive.
     trusts_bounds: bool,
     seen: SeenEvents,
+    /// The timestamp of the oldest event received by this pager, or by the one that it was split from.
+    known_event: Option<u64>,
+    /// The latest page held only known events and had room for more, so the relay was working at the cursor.
+    has_seen_end: bool,
+    /// The unreported part of the span is being read a second time, because its end was in doubt.
+    is_rereading: bool,
 }
 
 impl Pager {
@@ -149,6 +161,9 @@ impl Pager {
             failures: 0,
             trusts_bounds: false,
             seen: SeenEvents::default(),
+            known_event: None,
+            has_seen_end: false,
+            is_rereading: false,
         }
     }
 
@@ -158,7 +173,9 @@ impl Pager {
 
     /// Whether an event is in the unreported part of the span, and is not a repeat from the overlap.
     pub(super) fn is_new(&self, item: &EventKey) -> bool {
-        (self.since()..=self.reported).contains(&item.0.0) && !self.overlap.contains(item)
+        (self.since()..=self.reported).contains(&item.0.0)
+            && !self.overlap.contains(item)
+            && !matches!(self.step, Step::Confirm(_))
     }
 
     pub(super) fn record_seen(&mut self, event: &Event) {
@@ -204,6 +221,15 @@ impl Pager {
                 )
             }
             Step::Narrow => page(&narrower(filter), since, self.reported, 2),
+            Step::Confirm(time) => {
+                let bounds = if quirks.bounds == Bounds::Inclusive {
+                    quirks.bounds
+                } else {
+                    Bounds::Exclusive
+                };
+                let span = Span { since: open.min(*time), until: *time };
+                Page::new(filter, span, CONFIRM_LIMIT.min(sizes.max), bounds)
+            }
             Step::Done => return None,
         })
     }
@@ -235,7 +261,7 @@ impl Pager {
         let (older, newer) = self.window.span.cut(self.cursor - kept);
         self.window.span = newer;
         let older = self.spawn(older);
-        Some(Self { limit: None, ..older })
+        Some(Self { limit: None, known_event: self.known_event, ..older })
     }
 
     /// A pager for another span of the same chunk.
@@ -288,6 +314,10 @@ impl Pager {
                     self.handle_search_outcome(outcome, known, out);
                 }
                 Step::Narrow => self.handle_fallback_page(extent.is_some(), out),
+                Step::Confirm(time) => {
+                    let time = *time;
+                    self.handle_confirmation(page, time, out);
+                }
                 Step::Done => {}
             }
         }
@@ -414,6 +444,8 @@ impl Pager {
             self.report_newer_than(self.cursor, out);
             self.cursor = oldest;
         }
+        self.known_event = Some(oldest);
+        self.has_seen_end = false;
         // Use a large overlap on the first pages, and while the page size is reduced.
         let is_early = self.options.past == Past::Unread
             && (self.reported == self.window.span.until || self.limit.is_some());
@@ -470,6 +502,7 @@ impl Pager {
             self.report(span, out);
             self.reported = second;
             self.stalls = 0;
+            self.is_rereading = false;
         }
     }
 

@@ -84,7 +84,15 @@ impl Pager {
                 out.push(PagerReport::BackOff);
                 self.step = Step::Narrow;
             }
-            SearchOutcome::Exhausted => self.finish(out),
+            SearchOutcome::Exhausted => {
+                let ends_history = self.since() == 0 && self.options.is_thorough;
+                match self.known_event {
+                    Some(time) if ends_history || !self.has_seen_end => {
+                        self.step = Step::Confirm(time);
+                    }
+                    _ => self.finish(out),
+                }
+            }
             SearchOutcome::Found { newest, unsearched } => {
                 known.quirks_mut().hides_events = true;
                 out.extend(unsearched.map(|span| PagerReport::Unread(span, PagingFlaw::Hidden)));
@@ -95,6 +103,27 @@ impl Pager {
                 self.resume_at(newest);
             }
         }
+    }
+
+    /// Handles the response to [`Step::Confirm`]. If the end is in doubt, the rest of the span is read
+    /// once more, since the relay may have just recovered, or removed the known event.
+    pub(super) fn handle_confirmation(
+        &mut self,
+        page: &Page,
+        time: u64,
+        out: &mut Vec<PagerReport>,
+    ) {
+        let is_working = page.len() > 0;
+        let has_older = page.within(self.window.span).any(|(it, _)| it.0 < time);
+        if is_working && !has_older && (self.has_seen_end || self.is_rereading) {
+            return self.finish(out);
+        }
+        self.resume_at(self.reported);
+        if !is_working && self.is_rereading {
+            return self.give_up(PagingFlaw::Silent, out);
+        }
+        self.is_rereading = true;
+        out.extend((!is_working).then_some(PagerReport::BackOff));
     }
 
     pub(super) fn handle_fallback_page(&mut self, has_events: bool, out: &mut Vec<PagerReport>) {

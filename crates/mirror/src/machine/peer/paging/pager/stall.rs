@@ -35,6 +35,7 @@ impl Pager {
         out: &mut Vec<PagerReport>,
     ) {
         self.overlap.retain(|(time, _)| time.0 <= self.cursor);
+        self.has_seen_end = page.len() > 0 && !page.is_full();
         let next = self.step_after_stall(page, sizes, known);
         self.until = self.cursor;
         match next {
