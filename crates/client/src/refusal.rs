@@ -181,6 +181,8 @@ impl Refusal {
         match prefix {
             "auth-required" | "restricted" => Self::Auth,
             _ if has_keyword(text, SUBSCRIPTION_LIMIT_WORDS) => Self::Crowded,
+            // rust-nostr's relay rate-limits a set for its size.
+            _ if has_keyword(text, "too many negentropy items") => Self::TooLarge,
             "rate-limited" => Self::RateLimited,
             _ if !is_final && has_keyword(text, RATE_LIMIT_WORDS) => Self::RateLimited,
             _ if has_keyword(text, FILTER_FIELD_WORDS) && has_keyword(text, OVER_LIMIT_WORDS) => {

@@ -78,6 +78,7 @@ fn any_nip77_rejection_falls_back_to_pagination() {
         (r#"["NEG-MSG","SUB","6100000282808080808000"]"#, 1),
         // Retries and splits are bounded.
         (r#"["NEG-ERR","SUB","too many requests"]"#, 7),
+        (r#"["NEG-ERR","SUB","rate-limited: always"]"#, 14),
         (r#"["NEG-ERR","SUB","closed: no time"]"#, 7),
         (r#"["NOTICE","rate-limited: slow down"]"#, 7),
         (r#"["NEG-ERR","SUB","blocked: too many query results"]"#, 300),

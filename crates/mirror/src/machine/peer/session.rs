@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use zeolite_client::{Client, Ending, Refusal, Refused, Requester, wire};
-use zeolite_proto::Filter;
+use zeolite_client::{Client, Ending, Refusal, Refused, Requester, prefix, wire};
+use zeolite_proto::{Filter, FromRelay};
 
 use crate::machine::limits::FRAME_BYTES_MAX;
 
@@ -40,6 +40,8 @@ pub(in crate::machine) struct Session {
     open: Option<OpenSession>,
     event: Option<SessionEvent>,
     pub open_disconnects: u32,
+    /// The latest session was rate-limited, and the relay did not say for how long.
+    was_rate_limited: bool,
     /// The rejection message that ended the latest session.
     pub refusal: Option<String>,
 }
@@ -149,6 +151,7 @@ impl Session {
         }
         self.open_disconnects = 0;
         self.refusal = None;
+        self.was_rate_limited = false;
         client.note_progress();
         client.note_answer(Requester::Session, sent_at, bytes);
         match wire::unhex(hex) {
@@ -157,8 +160,16 @@ impl Session {
         }
     }
 
-    /// Handles a `NEG-ERR` or `CLOSED` that ended the session.
-    pub(super) fn handle_refusal(&mut self, refused: Refused, client: &mut Client) {
+    /// Handles a `NEG-ERR` or `CLOSED` that ended the session. Some relays rate-limit a set for its
+    /// size, so a second rate limit in a row without a named wait counts as "too large".
+    pub(super) fn handle_refusal(&mut self, mut refused: Refused, client: &mut Client) {
+        let is_vague_limit = refused.kind == Refusal::RateLimited
+            && prefix(&refused.text) == "rate-limited"
+            && FromRelay::named_wait(&refused.text).is_none();
+        if is_vague_limit && self.was_rate_limited {
+            refused.kind = Refusal::TooLarge;
+        }
+        self.was_rate_limited = is_vague_limit && !self.was_rate_limited;
         let sent_at = self.requested_at().unwrap_or(client.now());
         self.open = None;
         client.note_progress();
