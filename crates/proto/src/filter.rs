@@ -1,6 +1,6 @@
 //! Filters and their matching rules, shared by queries, live fan-out, NIP-77 and the mirror.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
 use std::fmt;
 
@@ -218,6 +218,18 @@ impl Filter {
             |kind: &Kind| matches!(kind.class(), KindClass::Replaceable | KindClass::Addressable);
         self.written.implies_empty_d = self.tags.iter().any(TagFilter::allows_empty_d)
             && self.kinds.as_deref().is_none_or(|kinds| kinds.iter().any(has_address));
+    }
+
+    /// A filter for relays without NIP-91, which matches at least the same events: each `&x`
+    /// condition becomes a `#x` with one of its values, and replaces any other `#x`.
+    pub fn without_and_tags(&self) -> Cow<'_, Self> {
+        let mut filter = Cow::Borrowed(self);
+        for tag in self.tags.iter().filter(|tag| tag.all) {
+            let values = tag.values.iter().take(1).cloned().collect();
+            let any = TagFilter { letter: tag.letter, all: false, values };
+            filter = Cow::Owned(filter.into_owned().with_tag(any));
+        }
+        filter
     }
 
     /// The tag conditions that a tag index can serve. Excludes a `#d` condition that

@@ -196,6 +196,16 @@ impl Transfers {
         is_held
     }
 
+    /// Like [`Self::hold_back`], for an event that was read for an upload. The `--into` relay also
+    /// lists events that have only some of the tags of an `&t` filter.
+    pub(super) fn skip_upload(&mut self, event: &Event) -> bool {
+        let is_surplus = !self.has_store && self.scope.is_surplus(event.view());
+        if is_surplus {
+            self.ledger.mark(&event.id(), Mark::Unlisted);
+        }
+        is_surplus || self.hold_back(event)
+    }
+
     /// Whether events are sent to a relay: the upstream, or the `--into` relay.
     pub(super) fn is_sending(&self) -> bool {
         self.direction.is_up() || !self.has_store
@@ -241,7 +251,8 @@ impl Transfers {
                 continue;
             }
             found.differs = true;
-            if self.is_dry_run {
+            // Only the event itself shows whether it has all the tags.
+            if self.is_dry_run && !self.scope.has_and_tags() {
                 self.ledger.mark(id, Mark::Skipped);
                 self.counts.need += 1;
             } else if !self.inbox.await_if_pending(id, Origin::Fetched) {
@@ -266,15 +277,18 @@ impl Transfers {
         *self.counts.refused_here.entry("dropped").or_default() += 1;
     }
 
-    /// Queues a received event for ingest. Returns false if it is out of scope.
+    /// Queues a received event for ingest, if it is in scope. Returns false if it was not requested.
     pub(super) fn receive(&mut self, event: Event, origin: Origin) -> bool {
         let id = event.id();
         if event.kind().is_never_relayed() || !self.scope.may_download(event.view()) {
+            let is_surplus = self.scope.is_surplus(event.view());
             if origin == Origin::Fetched {
-                self.ledger.mark(&id, Mark::Skipped);
+                self.ledger.mark(&id, if is_surplus { Mark::Outdated } else { Mark::Skipped });
+                self.counts.need = self.counts.need.saturating_sub(is_surplus.into());
+                self.settled += u64::from(is_surplus);
                 self.release(id);
             }
-            return false;
+            return is_surplus;
         }
         if self.hold_back(&event) {
             self.release(id);
@@ -284,6 +298,11 @@ impl Transfers {
         self.record_served(&event);
         let is_in_flood = self.ledger.flood_dates.closed.covers(Span::second(event.created_at().0));
         let is_known = match origin {
+            Origin::Fetched if self.is_dry_run => {
+                self.ledger.mark(&id, Mark::Skipped);
+                self.release(id);
+                true
+            }
             Origin::Fetched | Origin::Paged(_) if is_in_flood => {
                 self.ledger.mark(&id, Mark::Skipped);
                 self.release(id);

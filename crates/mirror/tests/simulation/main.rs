@@ -15,6 +15,7 @@ mod incomplete_responses;
 mod khatru;
 mod limits;
 mod local_side;
+mod other_relays;
 mod quiet_weeks;
 mod random_faults;
 mod real_relays;

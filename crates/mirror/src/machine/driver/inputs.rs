@@ -39,7 +39,7 @@ impl Machine {
             Input::Ingested(outcomes) => self.on_ingested(&outcomes),
             Input::LocalEvents { ids, mut found } => {
                 for event in &mut found {
-                    event.take_if(|event| self.transfers.hold_back(event));
+                    event.take_if(|event| self.transfers.skip_upload(event));
                 }
                 found.iter().flatten().for_each(|event| self.transfers.read_back.classify(event));
                 self.peer.upload.take_read(&ids, found);

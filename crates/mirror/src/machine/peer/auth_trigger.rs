@@ -95,6 +95,7 @@ fn public_part(filter: Filter) -> Filter {
 
 /// A variant of `filter` that returns almost no events.
 pub(super) fn minimal_filter(filter: &Filter, wall: Timestamp) -> Filter {
+    let filter = &*filter.without_and_tags();
     let mut minimal_filter =
         Filter { since: Some(wall), until: None, limit: Some(1), ..filter.clone() };
     for list in List::all(filter) {

@@ -338,7 +338,7 @@ impl Download {
         let needs_control = is_retry && self.requester == Requester::Download;
         let is_asked = |id: &EventId| ids.iter().any(|(missed, _)| missed.id == *id);
         let control = self.control.filter(|control| needs_control && !is_asked(control));
-        let chunk = self.chunk.clone().unwrap_or_default();
+        let chunk = self.chunk().map(Filter::without_and_tags).unwrap_or_default().into_owned();
         let filter = chunk.ids(ids.iter().map(|(missed, _)| missed.id).chain(control));
         // Set `limit` explicitly, because some relays apply a low default.
         let limit = List::Ids.len(&filter) as u64;

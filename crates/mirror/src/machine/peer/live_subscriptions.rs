@@ -260,8 +260,10 @@ impl Tail {
                 State::Closed { retry_at } | State::TimedOut { retry_at, .. }
                     if now >= retry_at && client.may_ask() =>
                 {
-                    let filters =
-                        subscription.filters.iter().map(|filter| live_filter(filter, form, wall));
+                    let filters = subscription
+                        .filters
+                        .iter()
+                        .map(|filter| live_filter(&filter.without_and_tags(), form, wall));
                     let id = client.ask(Requester::Tail, &filters.collect::<Vec<_>>());
                     subscription.id().into_iter().for_each(|former| client.close(former));
                     let wait = if subscription.is_overdue {

@@ -35,6 +35,7 @@ impl Probe {
     /// Starts a probe, cancelling the previous one.
     pub(super) fn begin(&mut self, filter: Filter, client: &mut Client) {
         self.cancel(client);
+        let filter = filter.without_and_tags().into_owned();
         self.untimed_filter = Filter { since: None, until: None, ..filter.clone() };
         self.untimed_filter.imply_empty_d();
         self.filter = Some(ensure_condition(filter));

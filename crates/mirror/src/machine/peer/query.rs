@@ -8,6 +8,7 @@ use zeolite_proto::{Event, EventId, Filter};
 use super::{PageEvent, PagerOptions, Peer};
 use crate::machine::interface::{QUERY_BYTES_MAX, ReconcileError};
 use crate::machine::plan::removals::is_for_requests;
+use crate::machine::plan::scope::is_surplus;
 use crate::machine::plan::window::{Role, Window};
 
 /// After this many rejected chunks, the relay is taken to reject the whole query.
@@ -48,7 +49,7 @@ impl Query {
 
     pub(in crate::machine) fn handle(&mut self, event: PageEvent, peer: &mut Peer) {
         match event {
-            PageEvent::Received(event, _) => {
+            PageEvent::Received(event, _) if !is_surplus(&self.filter, event.view()) => {
                 let bytes = event.record_bytes();
                 if self.events.insert(event.id(), event).is_none() {
                     self.bytes += bytes;

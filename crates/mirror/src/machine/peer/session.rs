@@ -54,6 +54,7 @@ impl Session {
     /// Starts a session, closing the previous one. Returns the maximum message size in bytes.
     pub(super) fn begin(&mut self, filter: Filter, client: &mut Client) -> usize {
         self.close(client);
+        let filter = filter.without_and_tags().into_owned();
         // The hex-encoded message, the filter and the envelope must fit the relay's size limit.
         let overhead = 100 + filter.to_string().len();
         let by_relay = client.known().request_bytes_max().saturating_sub(overhead) / 2;

@@ -125,6 +125,16 @@ impl Scope {
         self.filters.iter().rev().any(|(filter, _)| filter.matches(event))
     }
 
+    pub(in crate::machine) fn has_and_tags(&self) -> bool {
+        self.filters.iter().flat_map(|(filter, _)| &filter.tags).any(|tag| tag.all)
+    }
+
+    /// Whether an event is out of scope, and was requested only because relays get `#t` for `&t`.
+    pub(in crate::machine) fn is_surplus(&self, event: EventRef<'_>) -> bool {
+        self.filters.iter().any(|(filter, _)| is_surplus(filter, event))
+            && !self.may_download(event)
+    }
+
     /// Whether an event is in scope for upload.
     pub(in crate::machine) fn may_upload(&self, event: EventRef<'_>) -> bool {
         self.of(Role::Main).any(|filter| filter.matches(event))
@@ -197,6 +207,13 @@ impl Scope {
         self.of(Role::Main).any(|filter| filter.authors.is_none() && is_stored(filter))
             && !self.of(Role::Main).any(has_all_deletions)
     }
+}
+
+/// Whether an event matches only the wider form of the filter that relays get.
+pub(in crate::machine) fn is_surplus(filter: &Filter, event: EventRef<'_>) -> bool {
+    filter.tags.iter().any(|tag| tag.all)
+        && !filter.matches(event)
+        && filter.without_and_tags().matches(event)
 }
 
 /// Whether a filter requests only gift wraps.

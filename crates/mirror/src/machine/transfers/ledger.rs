@@ -28,7 +28,8 @@ const LATEST_UPLOADS_MAX: usize = 4;
 /// Why an event is on one side only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::machine) enum Mark {
-    /// The event is superseded, deleted or expired locally, or is stored but not listed.
+    /// The event is superseded, deleted or expired locally, or is stored but not listed. Also an event
+    /// that can never be valid, or that lacks a tag of an `&t` filter.
     Outdated,
     /// The local policy rejects the event.
     Blocked,

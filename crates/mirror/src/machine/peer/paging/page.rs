@@ -52,6 +52,7 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn new(untimed_filter: &Filter, span: Span, limit: usize, bounds: Bounds) -> Self {
+        let untimed_filter = &*untimed_filter.without_and_tags();
         let slack = u64::from(bounds == Bounds::Exclusive);
         // Some relays treat `until: 0` as unbounded.
         let until = (span.until + slack).clamp(1, CREATED_AT_MAX);
