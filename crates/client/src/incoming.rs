@@ -1,6 +1,6 @@
 //! The messages and state changes that a connection delivers to its owner.
 
-use zeolite_proto::{FromRelay, Timestamp};
+use zeolite_proto::{FromRelay, InvalidEvent, Timestamp};
 
 use crate::limits::RelayLimits;
 
@@ -21,6 +21,8 @@ pub enum Incoming {
     Received(FromRelay),
     /// This subscription's `EOSE` says that the relay serves more events after authentication (NIP-67).
     AuthHint(Box<str>),
+    /// The relay sent an event that can never be valid on this subscription.
+    InvalidEvent(Box<str>, InvalidEvent),
     /// A message could not be parsed. Holds the error.
     Unreadable(String),
 }

@@ -178,7 +178,10 @@ impl Publisher {
                 self.upload.take_notice(&text, &self.client);
                 updates.push(Published::Notice(text.into()));
             }
-            Incoming::Received(_) | Incoming::AuthHint(_) | Incoming::Unreadable(_) => {}
+            Incoming::Received(_)
+            | Incoming::AuthHint(_)
+            | Incoming::InvalidEvent(..)
+            | Incoming::Unreadable(_) => {}
         }
         Ok(())
     }

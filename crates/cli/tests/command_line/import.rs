@@ -140,3 +140,40 @@ fn unreadable_inputs_fail_the_command_but_others_are_imported() {
     assert!((110..199).contains(&stored), "{stored} of one whole and one half file");
     assert_eq!(dir.export("store").len() as u64, stored);
 }
+
+/// strfry stores such events. Their ids cover the forbidden values, so no correction can save them.
+#[test]
+fn events_that_can_never_be_valid_are_counted_apart_and_do_not_change_the_exit_code() {
+    let dir = test_dir();
+    let mut factory = Factory::new(52);
+    let good = factory.note(0, TIME, "good");
+    let changed = |field: &str, value: serde_json::Value| {
+        let mut event = good.clone();
+        event[field] = value;
+        event
+    };
+    let mut lines = vec![
+        changed("tags", serde_json::json!([["t", "a"], ["alt", null]])),
+        changed("tags", serde_json::json!([["t", "a", 5, true, ["b"]]])),
+        changed("kind", 70_000.into()),
+        changed("pubkey", factory.pubkey(0).to_uppercase().into()),
+    ];
+    for event in &mut lines {
+        event["id"] = zeolite_testkit::canonical_id(event).into();
+    }
+    lines.insert(1, good.clone());
+    dir.write_lines("export.ndjson", &lines);
+    for stored in [1, 0] {
+        let ran = dir.ok("import export.ndjson --db store");
+        ran.assert_counts(&[("read", 5), ("stored", stored), ("invalid", 4), ("refused", 0)]);
+        assert!(ran.stderr.contains("kind is above 65535 (line 4)"), "{}", ran.stderr);
+    }
+
+    // These were valid before a tool changed them, so the user can still save them.
+    lines.push(changed("created_at", TIME.to_string().into()));
+    lines.push(changed("sig", serde_json::Value::Null));
+    dir.write_lines("export.ndjson", &lines);
+    let ran = dir.run("import export.ndjson --db store");
+    assert_eq!(ran.code, 3);
+    ran.assert_counts(&[("invalid", 4), ("refused", 2)]);
+}

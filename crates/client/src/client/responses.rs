@@ -28,10 +28,16 @@ impl Client {
 
     /// Handles an `EVENT`, and returns the request that it belongs to.
     pub fn take_event(&mut self, sub: &str, event: &Event) -> Option<(Requester, RequestId)> {
+        let request = self.count_event(sub)?;
+        self.learned.record_event_size(event);
+        Some(request)
+    }
+
+    /// Like [`Self::take_event`], for an event that could not be parsed.
+    pub fn count_event(&mut self, sub: &str) -> Option<(Requester, RequestId)> {
         let at = self.request_index(sub)?;
         let request = &mut self.requests[at];
         request.events += 1;
-        self.learned.record_event_size(event);
         Some((request.requester, request.id))
     }
 

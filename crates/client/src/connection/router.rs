@@ -284,11 +284,9 @@ impl Router {
         for input in batch {
             match input {
                 Incoming::Received(message) => self.route(message),
-                Incoming::AuthHint(mut sub) => {
-                    let id = self.strip_channel_prefix(&mut sub);
-                    if let Some(channel) = self.active_channels_mut().find(|it| it.id == id) {
-                        channel.push(Incoming::AuthHint(sub));
-                    }
+                Incoming::AuthHint(sub) => self.route_to_subscriber(sub, Incoming::AuthHint),
+                Incoming::InvalidEvent(sub, event) => {
+                    self.route_to_subscriber(sub, |sub| Incoming::InvalidEvent(sub, event));
                 }
                 // Give an unparsable message to one channel only, so that it is counted once.
                 unreadable => {
@@ -301,6 +299,13 @@ impl Router {
             }
         }
         self.send_queued();
+    }
+
+    fn route_to_subscriber(&mut self, mut sub: Box<str>, input: impl FnOnce(Box<str>) -> Incoming) {
+        let id = self.strip_channel_prefix(&mut sub);
+        if let Some(channel) = self.active_channels_mut().find(|it| it.id == id) {
+            channel.push(input(sub));
+        }
     }
 
     fn route(&mut self, mut message: FromRelay) {

@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use zeolite_client::{Incoming, RelayLimits};
-use zeolite_proto::{Event, EventId, Filter, FromRelay, Outcome, Seq, Timestamp};
+use zeolite_proto::{Event, EventId, Filter, FromRelay, InvalidEvent, Outcome, Seq, Timestamp};
 use zeolite_reconcile::{Edge, Initiator, Set};
 
 use super::limits::LISTED_IDS_MAX;
@@ -39,6 +39,8 @@ pub enum Input {
     Received(FromRelay),
     /// An `EOSE` has said that the relay serves more events after authentication (NIP-67).
     AuthHint,
+    /// The relay sent an event that can never be valid on this subscription.
+    InvalidEvent(Box<str>, InvalidEvent),
     /// A message could not be parsed. Holds the error.
     Unreadable(String),
     /// The response to [`Effect::Reconcile`].
@@ -78,6 +80,7 @@ impl From<Incoming> for Input {
             Incoming::Disconnected { reason } => Self::Disconnected { reason },
             Incoming::Received(message) => Self::Received(message),
             Incoming::AuthHint(_) => Self::AuthHint,
+            Incoming::InvalidEvent(sub, event) => Self::InvalidEvent(sub, event),
             Incoming::Unreadable(why) => Self::Unreadable(why),
         }
     }

@@ -203,7 +203,10 @@ impl AnonymousAccessCheck {
                         return Unserved::Refused(Refusal::of_request(&text, None));
                     }
                     Incoming::Disconnected { .. } => return Unserved::NoResponse,
-                    Incoming::Received(_) | Incoming::AuthHint(_) | Incoming::Unreadable(_) => {}
+                    Incoming::Received(_)
+                    | Incoming::AuthHint(_)
+                    | Incoming::InvalidEvent(..)
+                    | Incoming::Unreadable(_) => {}
                 }
             }
         }

@@ -125,6 +125,7 @@ pub(super) fn parse(mut chunk: Chunk, gate: &Prechecks) -> CheckedChunk<Event> {
             Item::Event(event) => checked.check_event(event, location, &gate),
             Item::Line(range) => scanner.scan_line(&chunk.text[range], |found| match found {
                 ScanItem::Event(event, _) => checked.check_event(event, location.clone(), &gate),
+                ScanItem::Invalid(reason) => checked.tally.skip_invalid(&reason, location.clone()),
                 ScanItem::Malformed(reason) | ScanItem::Other(reason) => {
                     checked.tally.reject(&reason, location.clone());
                 }

@@ -244,6 +244,11 @@ impl Input<'_> {
                     has_events = true;
                     self.reader.chunker().push_event(location, event, bytes)
                 }
+                ScanItem::Invalid(reason) => {
+                    has_events = true;
+                    self.reader.chunker().tally().skip_invalid(&reason, location);
+                    Ok(())
+                }
                 ScanItem::Malformed(_) | ScanItem::Other(_) if self.reader.is_interrupted() => {
                     Ok(())
                 }

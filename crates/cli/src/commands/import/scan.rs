@@ -20,7 +20,7 @@ mod tests;
 
 use std::io::{self, BufRead};
 
-use zeolite_proto::{Event, EventError, EventParser, Reason};
+use zeolite_proto::{Event, EventError, EventParser, InvalidEvent, Reason};
 
 use self::json_context::JsonContext;
 use self::json_probe::{End, Probe};
@@ -50,7 +50,9 @@ pub(super) enum ScanItem<'a> {
     Event(Event, usize),
     /// An unparsed line that looks like one JSON value. Pass it to [`Scanner::scan_line`].
     Line(&'a [u8]),
-    /// Text that looks like an event, but is invalid.
+    /// An event that [can never be valid](InvalidEvent).
+    Invalid(Reason),
+    /// Other text that looks like an event, but cannot be parsed as one.
     Malformed(Reason),
     /// A line or value that doesn't resemble an event.
     Other(Reason),
@@ -336,7 +338,12 @@ impl<'a, 'input, 'sink> Scan<'a, 'input, 'sink> {
         if !probe.is_event() && self.scan_inside_value(probe.length)? {
             self.context.on_reported_value();
         } else if probe.event_field_count() >= 3 {
-            (self.sink)(self.line, ScanItem::Malformed(reason))?;
+            let item = match InvalidEvent::from_json(&self.input.peek(probe.length)[..probe.length])
+            {
+                Some(_) => ScanItem::Invalid(reason),
+                None => ScanItem::Malformed(reason),
+            };
+            (self.sink)(self.line, item)?;
             self.context.on_reported_value();
         } else if self.context.expects_event() {
             (self.sink)(self.line, ScanItem::Other(reason))?;

@@ -49,12 +49,58 @@ struct Rejections {
     first: Vec<Location>,
 }
 
+/// The lines that were left out, by reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Reasons(BTreeMap<String, Rejections>);
+
+impl Reasons {
+    fn add_line(&mut self, reason: &dyn Display, location: Location) {
+        self.add(printable(&reason.to_string()), Rejections { count: 1, first: vec![location] });
+    }
+
+    fn merge(&mut self, other: Self) {
+        other.0.into_iter().for_each(|(reason, rejected)| self.add(reason, rejected));
+    }
+
+    fn add(&mut self, mut reason: String, new: Rejections) {
+        if self.0.len() >= REASONS_MAX && !self.0.contains_key(&reason) {
+            reason = "other reasons".to_owned();
+        }
+        let rejected = self.0.entry(reason).or_default();
+        rejected.count += new.count;
+        rejected.first.extend(new.first);
+        // Rejections can arrive out of order, because the reader runs ahead of the workers.
+        if rejected.first.iter().all(|location| location.entry.is_none()) {
+            rejected.first.sort_by_key(|location| (location.file, location.line));
+        }
+        rejected.first.truncate(EXAMPLE_LINES_MAX);
+    }
+
+    fn total(&self) -> u64 {
+        self.0.values().map(|rejected| rejected.count).sum()
+    }
+
+    /// The total with its `label`, and a line for each reason.
+    fn summary(&self, label: &str, names: &[String]) -> Vec<String> {
+        let mut lines = vec![format!("{:>12} {label}", self.total())];
+        for (reason, rejected) in &self.0 {
+            let locations: Vec<_> =
+                rejected.first.iter().map(|location| location.name(names)).collect();
+            let more = if rejected.count > locations.len() as u64 { ", .." } else { "" };
+            lines.push(format!("{:>16} {reason} ({}{more})", rejected.count, locations.join(", ")));
+        }
+        lines
+    }
+}
+
 /// Line counts by outcome. Memory use is bounded, however large the input is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Tally {
     /// Counts of the lines that weren't rejected, keyed by outcome name.
     counts: BTreeMap<&'static str, u64>,
-    rejected: BTreeMap<String, Rejections>,
+    rejected: Reasons,
+    /// Events that can never be valid. The user can do nothing about them, so they are not rejections.
+    invalid: Reasons,
     pub(crate) entries: EntryStats,
     pub(crate) intake: Intake,
     /// Input-level problems, as (input index, kind, message). Each input has at most a few.
@@ -81,47 +127,36 @@ impl Tally {
 
     pub(crate) fn reject(&mut self, reason: &dyn Display, location: Location) {
         self.count_for_entry(&location);
-        let reason = printable(&reason.to_string());
-        self.merge_rejected(reason, Rejections { count: 1, first: vec![location] });
+        self.rejected.add_line(reason, location);
+    }
+
+    pub(crate) fn skip_invalid(&mut self, reason: &dyn Display, location: Location) {
+        self.count_for_entry(&location);
+        self.invalid.add_line(reason, location);
     }
 
     pub(crate) fn merge(&mut self, other: Self) {
         for (name, count) in other.counts {
             *self.counts.entry(name).or_default() += count;
         }
-        for (reason, rejected) in other.rejected {
-            self.merge_rejected(reason, rejected);
-        }
+        self.rejected.merge(other.rejected);
+        self.invalid.merge(other.invalid);
         self.entries.merge(other.entries);
         self.intake.merge(other.intake);
         self.problems.extend(other.problems);
     }
 
-    fn merge_rejected(&mut self, mut reason: String, new: Rejections) {
-        if self.rejected.len() >= REASONS_MAX && !self.rejected.contains_key(&reason) {
-            reason = "other reasons".to_owned();
-        }
-        let rejected = self.rejected.entry(reason).or_default();
-        rejected.count += new.count;
-        rejected.first.extend(new.first);
-        // Rejections can arrive out of order, because the reader runs ahead of the workers.
-        if rejected.first.iter().all(|location| location.entry.is_none()) {
-            rejected.first.sort_by_key(|location| (location.file, location.line));
-        }
-        rejected.first.truncate(EXAMPLE_LINES_MAX);
-    }
-
     pub(crate) fn total(&self) -> u64 {
-        self.counts.values().sum::<u64>() + self.rejected_total()
+        self.counts.values().sum::<u64>() + self.rejected.total() + self.invalid.total()
     }
 
     pub(crate) fn rejected_total(&self) -> u64 {
-        self.rejected.values().map(|rejected| rejected.count).sum()
+        self.rejected.total()
     }
 
     /// What to do about the rejected lines. `is_remote` means that another relay was the destination.
     pub(crate) fn remedies(&self, is_remote: bool) -> BTreeSet<&'static str> {
-        self.rejected.keys().map(|reason| remedy(reason, is_remote)).collect()
+        self.rejected.0.keys().map(|reason| remedy(reason, is_remote)).collect()
     }
 
     /// Formats the import summary. `names` holds the name of each input.
@@ -140,14 +175,10 @@ impl Tally {
             let name = outcome.name();
             lines.push(format!("{:>12} {name}", self.counts.get(name).unwrap_or(&0)));
         }
-        lines.push(format!("{:>12} refused", self.rejected_total()));
-        for (reason, rejected) in &self.rejected {
-            let locations: Vec<_> =
-                rejected.first.iter().map(|location| location.name(names)).collect();
-            let more = if rejected.count > locations.len() as u64 { ", .." } else { "" };
-            let line = format!("{:>16} {reason} ({}{more})", rejected.count, locations.join(", "));
-            lines.push(line);
+        if self.invalid.total() > 0 {
+            lines.extend(self.invalid.summary("invalid", names));
         }
+        lines.extend(self.rejected.summary("refused", names));
         lines.join("\n")
     }
 }
@@ -213,7 +244,7 @@ mod tests {
         }
         let summary = tally.summary(&["a".to_owned()]);
         assert_eq!(tally.total(), 1000);
-        assert!(tally.rejected.len() <= REASONS_MAX + 1, "{}", tally.rejected.len());
+        assert!(tally.rejected.0.len() <= REASONS_MAX + 1, "{}", tally.rejected.0.len());
         assert!(!summary.contains('\u{1b}'));
         assert!(summary.lines().all(|line| line.len() < 250));
     }

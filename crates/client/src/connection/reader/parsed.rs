@@ -1,7 +1,7 @@
 //! Parses a batch of relay messages. Event ids are verified before delivery, in one batch if that
 //! is faster on this CPU.
 
-use zeolite_proto::{EoseHint, EventParser, FromRelay, UnhashedEvent};
+use zeolite_proto::{EoseHint, EventParser, FromRelay, InvalidEvent, UnhashedEvent};
 
 use crate::client::LIVE_SUB_PREFIX;
 use crate::connection::sanitise;
@@ -33,6 +33,9 @@ pub(super) fn parse(text: &[u8], parser: &mut EventParser) -> Parsed {
         // None of our subscriptions is named `auth`.
         Ok(FromRelay::Eose { sub, hint }) if text.contains(r#""auth""#) => {
             Parsed::EoseWithAuthHint { sub, hint }
+        }
+        Err(_) if let Some((sub, event)) = InvalidEvent::from_relay_message(text.as_bytes()) => {
+            Parsed::Checked(Incoming::InvalidEvent(sub, event))
         }
         parsed => Parsed::Checked(to_incoming(parsed)),
     }

@@ -28,6 +28,9 @@ impl Machine {
                 self.peer.receive(message)
             }
             Input::AuthHint => self.peer.has_auth_hint = true,
+            Input::InvalidEvent(sub, event) => {
+                self.transfers.counts.invalid += u64::from(self.peer.receive_invalid(&sub, event));
+            }
             Input::Unreadable(error) => {
                 self.transfers.counts.invalid += 1;
                 self.progress.trouble = Some(format!("unreadable message: {error}"));

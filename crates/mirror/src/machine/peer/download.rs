@@ -46,7 +46,7 @@ const RECHECK_PER_ID: Duration = Duration::from_micros(10);
 #[derive(Debug)]
 pub(in crate::machine) enum DownloadEvent {
     Received(Event),
-    /// Another machine in the pool has fetched the event.
+    /// Another machine in the pool has fetched the event, or it can never be valid.
     Settled {
         id: EventId,
         is_outdated: bool,
@@ -79,6 +79,16 @@ struct Batch {
 }
 
 impl Batch {
+    /// Returns false if the event was not requested, or has arrived before.
+    fn record_arrival(&mut self, id: &EventId) -> bool {
+        match self.ids.binary_search_by_key(id, |(missed, _)| missed.id) {
+            Ok(at) if !self.ids[at].1 => self.ids[at].1 = true,
+            _ => return false,
+        }
+        self.delivered += 1;
+        true
+    }
+
     /// The ids whose events have not been received, in the order in which they were queued.
     fn missing(&self) -> impl DoubleEndedIterator<Item = PendingId> {
         let missing = self.ids.iter().filter(|(_, came)| !came);
@@ -362,13 +372,22 @@ impl Download {
             batch.control = Some((id, true));
             return true;
         }
-        match batch.ids.binary_search_by_key(&id, |(missed, _)| missed.id) {
-            Ok(at) if !batch.ids[at].1 => batch.ids[at].1 = true,
-            _ => return false,
+        let is_awaited = batch.record_arrival(&id);
+        if is_awaited {
+            self.deliver(event, client);
         }
-        batch.delivered += 1;
-        self.deliver(event, client);
-        true
+        is_awaited
+    }
+
+    /// Like [`Self::handle_event`], for an event that can never be valid.
+    pub(super) fn handle_invalid(&mut self, request: RequestId, id: EventId) -> bool {
+        let batch = self.batches.iter_mut().find(|batch| batch.request == request);
+        let is_awaited = batch.is_some_and(|batch| batch.record_arrival(&id));
+        if is_awaited {
+            self.claimant.iter().for_each(|claimant| claimant.release([id]));
+            self.record_fetched_elsewhere(id, ClaimStatus::Outdated);
+        }
+        is_awaited
     }
 
     /// Handles an event received after its request's `EOSE`. Returns false if it is not needed.

@@ -256,6 +256,17 @@ impl Paging {
         AddEventResult::Overflow
     }
 
+    /// Lets an event that can never be valid take its place in the page. Returns true if it is new.
+    pub(super) fn handle_invalid(&mut self, request: RequestId, item: EventKey) -> bool {
+        let Some(at) = self.find(request) else { return false };
+        let Reader { method, in_flight: Some((_, page)), .. } = &mut self.readers[at] else {
+            return false;
+        };
+        page.len() < page.limit + EXCESS_EVENTS_MAX
+            && page.add_key(item)
+            && matches!(method, Method::Whole(pager) if pager.is_new(&item))
+    }
+
     pub(super) fn handle_end(
         &mut self,
         request: RequestId,

@@ -1,7 +1,7 @@
 //! Routes each relay message to the peer component that is waiting for it.
 
 use zeolite_client::{Action, Refusal, Refused, Reply, Requester, denies_login, denies_negentropy};
-use zeolite_proto::{Event, FromRelay};
+use zeolite_proto::{Event, FromRelay, InvalidEvent};
 
 use super::paging::AddEventResult;
 use super::{Peer, PeerEvent};
@@ -85,6 +85,18 @@ impl Peer {
         };
         if !is_asked {
             self.record_unsolicited();
+        }
+    }
+
+    /// Counts an event that can never be valid as a response, so that it is not requested again.
+    /// Returns false if it is a repeat or a sample.
+    pub(in crate::machine) fn receive_invalid(&mut self, sub: &str, event: InvalidEvent) -> bool {
+        match self.client.count_event(sub) {
+            Some((Requester::Download, request)) => self.download.handle_invalid(request, event.id),
+            Some((Requester::Paging, request)) => event
+                .created_at
+                .is_none_or(|at| self.paging.handle_invalid(request, (at, event.id))),
+            requester => matches!(requester, Some((Requester::Tail, _))),
         }
     }
 

@@ -45,7 +45,7 @@ impl Outcome {
             ScanItem::Line(text) => {
                 Scanner::new(EVENT_BYTES_MAX).scan_line(text, |found| self.record(line, found));
             }
-            ScanItem::Malformed(reason) | ScanItem::Other(reason) => {
+            ScanItem::Invalid(reason) | ScanItem::Malformed(reason) | ScanItem::Other(reason) => {
                 self.rejected.push((line, reason.to_string()));
             }
         }

@@ -101,12 +101,16 @@ impl Page {
 
     /// Adds an event. Returns false for a duplicate, or a filter mismatch other than in time.
     pub(super) fn add(&mut self, event: zeolite_proto::EventRef<'_>) -> bool {
-        let item = (event.created_at(), event.id());
-        let is_good = self.untimed_filter.matches(event) && self.distinct.insert(item);
-        if is_good {
+        self.untimed_filter.matches(event) && self.add_key((event.created_at(), event.id()))
+    }
+
+    /// Returns false for a duplicate.
+    pub(super) fn add_key(&mut self, item: EventKey) -> bool {
+        let is_new = self.distinct.insert(item);
+        if is_new {
             self.items.push(item);
         }
-        is_good
+        is_new
     }
 
     pub(super) fn len(&self) -> usize {
