@@ -95,7 +95,7 @@ pub(crate) fn split_off_rare(kinds: &[Kind]) -> (Vec<Kind>, Vec<Vec<Kind>>) {
     (usual, rare.chunks(list_len).map(<[Kind]>::to_vec).collect())
 }
 
-fn is_common(Kind(kind): Kind) -> bool {
+pub fn is_common(Kind(kind): Kind) -> bool {
     COMMON_KINDS.contains(&kind) || COMMON_KIND_RANGES.iter().any(|range| range.contains(&kind))
 }
 

@@ -42,7 +42,7 @@ pub use connector::{
 pub use filter_chunks::{List, ListLimits};
 pub use hosts::Hosts;
 pub use incoming::{AUTH_HINT_NOTICE, Incoming};
-pub use kind_rules::{KindRules, is_rare};
+pub use kind_rules::{KindRules, is_common, is_rare};
 pub use learned_limits::{Bounds, LearnedLimits, LiveForm, NextStep, RejectedRequest, RelayQuirks};
 pub use limits::{BACKOFF_MAX, RelayLimits};
 pub use login::Login;

@@ -71,8 +71,10 @@ fn has_finding(progress: &Progress, cause: Cause) -> bool {
 
 /// A sync never authenticates, so kinds that require authentication count as refused kinds.
 fn failure(progress: &Progress) -> Option<&Finding> {
-    let is_of_kinds =
-        |it: &Finding| it.cause == Cause::Login && has_finding(progress, Cause::RefusedKinds);
+    let is_of_kinds = |it: &Finding| {
+        it.cause == Cause::PrivateUnread
+            || (it.cause == Cause::Login && has_finding(progress, Cause::RefusedKinds))
+    };
     progress.findings.iter().find(|finding| finding.is_failure && !is_of_kinds(finding))
 }
 

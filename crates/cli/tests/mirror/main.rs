@@ -49,3 +49,4 @@ mod transient_failures;
 mod unsigned;
 mod up_policy;
 mod uploads;
+mod verdict;

@@ -241,7 +241,9 @@ fn relay_to_relay_mirror_uses_its_key_to_read_only_with_the_switch() {
         assert!(ran.code == 1 && ran.stderr.contains("add --private"), "{ran:?}");
         assert!(ids_at(&copy.url).is_empty());
     }
-    assert_eq!(run(&private, &copy, "--private").code, 0);
+    // A member's key reads the posts, but not other people's messages.
+    let ran = run(&private, &copy, "--private");
+    assert!(ran.code == 1 && ran.stderr.contains("auth.privileged_pubkeys"), "{ran:?}");
     assert_eq!(ids_at(&copy.url), ids_of(&fixture.notes));
 
     // Writing to a members-only relay needs the key, but not the switch.

@@ -34,7 +34,7 @@ use self::removals::Removals;
 use self::state_check::StateCheck;
 use self::uploading::Uploading;
 use super::interface::{ComparisonId, StepResult};
-use super::peer::{DownloadEvent, PeerEvent};
+use super::peer::{DownloadEvent, PeerEvent, ProbeResult};
 use super::plan::horizon::Cutoffs;
 use super::plan::scope::Scope;
 use super::plan::strategy::{CheckEffort, Strategy, SyncSubject};
@@ -50,6 +50,8 @@ const SAMPLE_EVENTS: u64 = 48;
 
 /// Maximum attempts per catch-up to test whether the relay truncates long filter lists.
 const LIST_CHECKS_MAX: u32 = 2;
+
+const PRIVILEGE_RECHECK: Duration = Duration::from_secs(600);
 
 /// The reason for a catch-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +109,8 @@ pub(super) struct CatchUp {
     /// The completed windows that were paginated instead of compared.
     completed_paged: Vec<Window>,
     has_succeeded: bool,
+    /// With `live_only`: the connection number and login state of the latest privilege check, and its time.
+    privileges_checked: Option<((u64, bool), Duration)>,
     /// The connection number when rejected events were last retried. This prevents a retry loop at
     /// relays that disconnect on each rejection.
     last_retry_connection: u64,
@@ -133,6 +137,7 @@ impl CatchUp {
             completed: HashSet::new(),
             completed_paged: Vec::new(),
             has_succeeded: false,
+            privileges_checked: None,
             last_retry_connection: 0,
         }
     }
@@ -204,6 +209,24 @@ impl CatchUp {
             self.completed_paged.clear();
         }
         self.plan(ctx);
+    }
+
+    /// Runs only the privilege check, for a `live_only` mirror: on each connection, after
+    /// authenticating, and now and then for as long as it fails.
+    pub(super) fn pump_privilege_check(&mut self, ctx: &mut Context<'_>) {
+        let state = (ctx.transfers.counts.connections, ctx.peer.is_logged_in());
+        let has_failed = ctx.evidence.count(Cause::PrivateUnread) > 0;
+        let is_due = self.privileges_checked.is_none_or(|(earlier, at)| {
+            earlier != state || (has_failed && ctx.peer.now() >= at + PRIVILEGE_RECHECK)
+        });
+        if is_due && !self.is_running() {
+            self.privileges_checked = Some((state, ctx.peer.now()));
+            ctx.evidence.forget(Cause::PrivateUnread);
+            self.stage = Stage::Privileges(PrivilegeCheck::new(&self.settings, &self.scope, ctx));
+        }
+        if self.is_running() {
+            self.pump(ctx);
+        }
     }
 
     /// Aborts the catch-up and its downloads.
@@ -310,9 +333,9 @@ impl CatchUp {
                 Stage::VerifyUploads => upload_check::pump(ctx).then(|| {
                     self.is_repeat_due |= upload_check::retry_after_loss(ctx);
                     self.is_repeat_due |= upload_check::retry_after_relaxed_age_limit(ctx);
-                    self.check_privileges(ctx)
+                    Stage::Privileges(PrivilegeCheck::new(&self.settings, &self.scope, ctx))
                 }),
-                Stage::Privileges(_) => ctx.peer.probe.is_idle().then_some(Stage::Idle),
+                Stage::Privileges(check) => check.pump(ctx).then_some(Stage::Idle),
             };
             match next {
                 Some(stage) => self.stage = stage,
@@ -444,14 +467,6 @@ impl CatchUp {
         Stage::Uploading(Box::new(Uploading::new(windows.cloned().collect(), ctx)))
     }
 
-    fn check_privileges(&self, ctx: &mut Context<'_>) -> Stage {
-        if ctx.strategy.subject == SyncSubject::People || !self.settings.dir.is_down() {
-            return Stage::Idle;
-        }
-        let check = PrivilegeCheck::begin(&self.windows(&[Role::Main, Role::Private]), ctx);
-        check.map_or(Stage::Idle, Stage::Privileges)
-    }
-
     /// Handles the current stage's request for a new plan. Returns false if there is none.
     fn replan_if_needed(&mut self, ctx: &mut Context<'_>) -> bool {
         let replan_reason = match &mut self.stage {
@@ -531,6 +546,12 @@ impl CatchUp {
                 }
             }
             _ => {}
+        }
+    }
+
+    pub(super) fn handle_destination_probe(&mut self, probed: &ProbeResult, ctx: &mut Context<'_>) {
+        if let Stage::Privileges(check) = &mut self.stage {
+            check.handle_probe(probed, ctx);
         }
     }
 

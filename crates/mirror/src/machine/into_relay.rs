@@ -16,7 +16,8 @@ use super::interface::{
 use super::limits::{LISTED_IDS_MAX, RECENT_IDS_MAX};
 use super::peer::query::Query;
 use super::peer::{
-    Capacity, DownloadEvent, PageEvent, PagerOptions, Past, Peer, PeerEvent, SessionEvent,
+    Capacity, DownloadEvent, PageEvent, PagerOptions, Past, Peer, PeerEvent, ProbeResult,
+    SessionEvent,
 };
 use super::plan::removals::RemovalScope;
 use super::plan::scope::Scope;
@@ -48,6 +49,8 @@ pub(super) enum DestinationEvent {
     Rejected(EventId, Observation),
     /// The relay lists this event but does not serve it.
     Withheld(EventId),
+    /// The result of [`DestinationRelay::probe`].
+    Probed(ProbeResult),
     /// The relay may have events that the latest comparison did not see.
     MayHaveNewEvents,
 }
@@ -84,6 +87,8 @@ pub(super) struct DestinationRelay {
     /// The machine considers this relay unavailable.
     is_lost: bool,
     is_following: bool,
+    /// The probe in flight is the catch-up's.
+    is_probing: bool,
     comparison: Option<Comparison>,
     /// Pending list comparisons, processed one at a time.
     lists: VecDeque<List>,
@@ -114,6 +119,7 @@ impl DestinationRelay {
             },
             is_lost: true,
             is_following: false,
+            is_probing: false,
             comparison: None,
             lists: VecDeque::new(),
             query: None,
@@ -173,6 +179,7 @@ impl DestinationRelay {
             self.comparison = None;
             self.lists.clear();
             self.query = None;
+            self.is_probing = false;
             self.peer.cancel_all();
             self.flush();
         }
@@ -218,7 +225,11 @@ impl DestinationRelay {
                 self.lists.clear();
                 self.query = Some((id, Query::start(vec![filter], &mut self.peer)));
             }
-            Effect::Reconcile { id, step } => self.reconcile(id, step),
+            Effect::Reconcile { id, step } => {
+                // Any probe that is still pending belongs to a cancelled catch-up.
+                self.is_probing = false;
+                self.reconcile(id, step);
+            }
             Effect::EndReconcile => {
                 self.comparison = None;
                 self.peer.close_session();
@@ -249,6 +260,12 @@ impl DestinationRelay {
             }
         }
         self.flush();
+    }
+
+    pub(super) fn probe(&mut self, filter: Filter) {
+        self.is_probing = true;
+        self.peer.probe(filter);
+        self.peer.pump(self.capacity);
     }
 
     /// Verifies that accepted uploads are served. Once finished, returns the dropped events.
@@ -309,6 +326,9 @@ impl DestinationRelay {
                 None => self.handle_page(event),
             },
             PeerEvent::Session(event) => self.handle_session(event),
+            PeerEvent::ProbeResult(probed) if std::mem::take(&mut self.is_probing) => {
+                self.events.push_back(DestinationEvent::Probed(probed));
+            }
             PeerEvent::ProbeResult(probed) => match &mut self.comparison {
                 Some(Comparison { check: Some(check), .. }) => {
                     check.handle_probe(probed, &self.peer)

@@ -126,6 +126,8 @@ pub(super) struct Peer {
     /// Whether a response was pending at the last `pump`.
     was_awaiting_response: bool,
     unasked: u64,
+    /// The relay has sent an authentication challenge.
+    pub has_challenged: bool,
     /// The relay has hinted that it serves more events after authentication (NIP-67).
     pub has_auth_hint: bool,
     events: VecDeque<PeerEvent>,
@@ -174,6 +176,7 @@ impl Peer {
             first_response_max: None,
             was_awaiting_response: false,
             unasked: 0,
+            has_challenged: false,
             has_auth_hint: false,
             events: VecDeque::new(),
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IndexedRandom;
-use zeolite_mirror::{Cause, Direction, Machine, Mode, Settings};
+use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Settings};
 use zeolite_policy::{Retention, RetentionRule};
 use zeolite_proto::{Event, Filter, Timestamp};
 use zeolite_testkit::{Factory, TestRng, for_seeds_including};
@@ -20,6 +20,7 @@ use zeolite_testkit::{Factory, TestRng, for_seeds_including};
 use crate::simulator::{START_TIME, Simulator};
 use crate::store::{Store, parse};
 use crate::support::{ids, mirror, once};
+use crate::upstream::Profile;
 use crate::upstream_behaviour::{Behaviour, Negentropy, OversizeResponse, RejectionStyle};
 
 /// The bound in `docs/reference/mirror.md`: the requests in flight, plus five per second.
@@ -127,6 +128,26 @@ fn describe(simulator: &Simulator<'_>) -> String {
         "{dir:?} {mode:?}, live only: {live_only}, {auth_key_file:?}, {values} values\n{faults}\ninto: {into:?}\n{:?}",
         simulator.machine.progress()
     )
+}
+
+/// Asserts that the mirror fails exactly if it downloads private kinds, by name or with `private`,
+/// from an upstream that guards them. It must have no key. A session for people only notes it.
+#[track_caller]
+fn assert_fails_only_for_private_kinds(simulator: &Simulator<'_>, is_for_people: bool) {
+    let settings = simulator.machine.settings();
+    let behaviour = &simulator.upstream.behaviour;
+    let is_guarded = behaviour.guards_private_kinds
+        || matches!(behaviour.profile, Some(Profile::Strfry | Profile::Zeolite));
+    let kinds = settings.filter.kinds.as_deref();
+    let is_wanted = kinds.map_or(settings.sends_private(), |it| it.iter().any(|kind| kind.0 == 4));
+    let is_unread = settings.dir.is_down() && is_guarded && is_wanted;
+    let trace = describe(simulator);
+    assert_eq!(simulator.finding(Cause::PrivateUnread).is_some(), is_unread, "{trace}");
+    let expected = Vec::from_iter((is_unread && !is_for_people).then_some("private_unread"));
+    assert_eq!(simulator.failures(), expected, "{trace}");
+    if let Some(summary) = &simulator.summary {
+        assert_eq!(summary.end == End::Converged, expected.is_empty(), "{trace}");
+    }
 }
 
 fn add_random_fault(behaviour: &mut Behaviour, events: &[Event], rng: &mut TestRng) {

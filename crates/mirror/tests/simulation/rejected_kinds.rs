@@ -131,7 +131,8 @@ impl Scenario {
         }
     }
 
-    /// Asserts that the mirror fails only over a rejected key, kinds that need auth, or deletions.
+    /// Asserts that the mirror fails only over a rejected key, kinds that need auth, named private
+    /// kinds, or deletions.
     fn check_verdict(&self, simulator: &Simulator<'_>) {
         let Self { settings, rejection, is_collector } = self;
         let trace = self.trace(simulator);
@@ -144,6 +145,11 @@ impl Scenario {
                 Cause::Login => is_key_refused || (settings.dir.is_down() && !is_read_whole),
                 Cause::Refused => {
                     is_read_whole && rejection.kinds.iter().any(|kind| [5, 62].contains(kind))
+                }
+                Cause::PrivateUnread => {
+                    let named = settings.filter.kinds.iter().flatten();
+                    let mut private = named.filter(|kind| kind.may_be_private());
+                    settings.dir.is_down() && private.any(|kind| rejection.kinds.contains(&kind.0))
                 }
                 _ => false,
             };

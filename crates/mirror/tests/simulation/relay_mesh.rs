@@ -14,7 +14,7 @@ use crate::floods::{FLOOD_DAYS, flood, size_limit, stored_of};
 use crate::local_side::is_protected;
 use crate::simulator::{START_TIME, Simulator};
 use crate::store::{Store, parse};
-use crate::support::ids;
+use crate::support::{history, ids};
 use crate::upstream_behaviour::{Behaviour, Negentropy};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -197,6 +197,56 @@ fn stores_that_mirror_each_other_become_equal() {
         let is_equal = [3, 8].into_iter().any(is_equal_after);
         let held: Vec<_> = network.stores.iter().map(shareable_ids).collect();
         assert!(is_equal, "{ends:?}: {held:#?}");
+        for link in &network.links {
+            assert_eq!(link.simulator.failures(), [""; 0], "{ends:?}");
+        }
+    });
+}
+
+/// Some nodes guard their private kinds, and no mirror has a key.
+#[test]
+fn mirror_is_incomplete_exactly_if_its_peer_hides_private_events_that_it_wants() {
+    for_seeds(20, |rng| {
+        let nodes = rng.random_range(2..5);
+        let is_guarded: Vec<bool> = (0..nodes).map(|_| rng.random()).collect();
+        let mut rngs = rngs(nodes - 1, rng);
+        let links = (1..nodes).zip(&mut rngs).map(|(here, own)| {
+            let there = rng.random_range(0..here);
+            let named = Filter::new().kinds([1, 5, 1059]);
+            let settings = Settings {
+                dir: *[Direction::Down, Direction::Both, Direction::Up].choose(rng).expect("three"),
+                mode: if rng.random_ratio(1, 4) { Mode::Req } else { Mode::Auto },
+                filter: if rng.random_ratio(1, 3) { named } else { Filter::new() },
+                private: Some(rng.random()),
+                ..Settings::default()
+            };
+            let behaviour = Behaviour {
+                guards_private_kinds: is_guarded[there],
+                disconnect_one_in: *[0, 30].choose(rng).expect("two"),
+                ..Behaviour::default()
+            };
+            link((here, there), settings, behaviour, own)
+        });
+        let links = links.collect();
+        let stores = (0..nodes).map(|_| Store::new()).collect();
+        let mut network = Network { stores, links, now: Duration::ZERO };
+        for event in history(40, 10, &[1, 1059]) {
+            network.publish(rng.random_range(0..nodes), &event);
+        }
+        network.run(HOUR * 5 + FAULT_PERIOD / 2, Duration::from_secs(10));
+
+        for Link { here, there, simulator } in &network.links {
+            let settings = simulator.machine.settings();
+            let is_wanted = settings.sends_private() || settings.filter.kinds.is_some();
+            let is_unread = settings.dir.is_down() && is_wanted && is_guarded[*there];
+            assert_eq!(simulator.failures(), Vec::from_iter(is_unread.then_some("private_unread")));
+            if settings.dir.is_down() && !is_unread {
+                let asked = if is_wanted { Filter::new() } else { Filter::new().kinds([1]) };
+                let [ours, theirs] =
+                    [here, there].map(|at| ids(&network.stores[*at].query(&asked)));
+                assert!(ours.is_superset(&theirs), "{here} of {there}");
+            }
+        }
     });
 }
 

@@ -8,9 +8,9 @@ use std::time::Duration;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 use serde_json::Value;
-use zeolite_mirror::{Direction, End, Machine, Mode, Settings};
+use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Settings};
 use zeolite_policy::{Retention, RetentionRule};
-use zeolite_proto::{Event, EventId, Filter, Timestamp};
+use zeolite_proto::{Event, EventId, Filter, Outcome, Timestamp};
 use zeolite_testkit::{Factory, TestRng, for_seeds, for_seeds_including};
 
 use crate::floods::{FLOOD_DAYS, flood, stored_of};
@@ -177,6 +177,7 @@ fn check_healing(flood: &[Event], change: fn(&mut Simulator<'_>, &[Event]), rng:
             change(&mut simulator, &events);
         }
         run_on(day, &mut simulator);
+        assert_result_follows_from_findings(&simulator);
     }
     (0..3).for_each(|_| change(&mut simulator, &events));
     let last_day = calm_day - 1 + if has_negentropy { 8 } else { 30 };
@@ -186,7 +187,19 @@ fn check_healing(flood: &[Event], change: fn(&mut Simulator<'_>, &[Event]), rng:
     let healed = contents(&simulator);
     simulator.restart(Settings { full: true, once: true, ..settings.clone() }, Duration::ZERO);
     simulator.machine.set_horizon(simulator.local.store.horizon());
-    simulator.end();
+    if simulator.end().is_success() && settings.dir.is_down() {
+        let served = simulator.upstream.store.query(&Filter::new());
+        let is_wanted = |event: &&Event| {
+            !simulator.upstream.behaviour.hidden.contains(&event.id())
+                && simulator.local.store.predict_outcome(event) == Outcome::Stored
+        };
+        let unread: Vec<_> = served.iter().filter(is_wanted).collect();
+        // Hidden events can mimic the end of a history, and a full store leaves out what it has evicted.
+        let is_excused = !simulator.upstream.behaviour.hidden.is_empty()
+            || simulator.local.store.watermark.is_some();
+        assert!(unread.is_empty() || is_excused, "success without {unread:?}");
+    }
+    assert_result_follows_from_findings(&simulator);
     let full = contents(&simulator);
     let is_missed = |event: &&Event| {
         (0..2).any(|side| full[side].contains(&event.id()) != healed[side].contains(&event.id()))
@@ -248,6 +261,54 @@ fn live_only_table_recovers_a_week_of_events_and_reports_a_longer_gap() {
             assert!(!is_reported || hours > 168 || !is_restarted, "{dir:?}: {findings:?}");
             assert_eq!(stored_of(&history(30, 60, &[1]), &simulator.local.store), 0);
         }
+    });
+}
+
+fn assert_result_follows_from_findings(simulator: &Simulator<'_>) {
+    if let Some(summary) = &simulator.summary {
+        assert_eq!(summary.end.is_success(), simulator.failures().is_empty(), "{}", summary.end);
+    }
+}
+
+/// From day to day, the upstream guards its private kinds or not, and may stop returning events.
+#[test]
+fn daily_run_fails_exactly_if_it_could_not_read_what_was_asked_for() {
+    for_seeds(30, |rng| {
+        let kinds = *[None, Some(&[1, 5][..]), Some(&[1, 4, 5])].choose(rng).expect("three");
+        let filter = kinds.map_or_else(Filter::new, |it| Filter::new().kinds(it.iter().copied()));
+        let private = rng.random_bool(0.5).then_some(true);
+        let wants_messages = kinds.map_or(private.is_some(), |kinds| kinds.contains(&4));
+        let mode = if rng.random() { Mode::Auto } else { Mode::Req };
+        let settings = Settings { filter: filter.clone(), private, mode, ..once() };
+        let behaviour = Behaviour { results_max: 20, ..Behaviour::default() };
+        let mut simulator = mirror(settings, behaviour, &history(90, 600, &[1, 1, 4]), rng);
+        for day in 0..6 {
+            let Simulator { upstream, rng, .. } = &mut simulator;
+            let (is_guarded, is_bare) = (rng.random_bool(0.4), rng.random_bool(0.3));
+            let first = upstream.requests + rng.random_range(0..12);
+            upstream.behaviour.guards_private_kinds = is_guarded;
+            upstream.behaviour.bare_requests = if is_bare { first..usize::MAX } else { 0..0 };
+            upstream.store.publish(&note(START_TIME + u64::from(day) * DAY_S - 100, 1));
+            run_on(day, &mut simulator);
+            assert_result_follows_from_findings(&simulator);
+
+            let failures = simulator.failures();
+            if !is_bare {
+                let expected = (is_guarded && wants_messages).then_some("private_unread");
+                assert_eq!(failures, Vec::from_iter(expected), "day {day}");
+            }
+            // An upstream that returns nothing from the start looks like one that has nothing to show.
+            let is_noted = [Cause::NothingShown, Cause::Withheld]
+                .iter()
+                .any(|cause| is_bare && simulator.finding(*cause).is_some());
+            if failures.is_empty() && !is_noted {
+                let missing = simulator.missing_counts(&Filter::new().kinds([1])).0;
+                assert_eq!(missing, 0, "day {day}, {mode:?}");
+            }
+        }
+        simulator.upstream.behaviour = Behaviour::default();
+        (6..14).for_each(|day| run_on(day, &mut simulator));
+        assert_eq!((simulator.failures(), simulator.missing_counts(&filter).0), (vec![], 0));
     });
 }
 

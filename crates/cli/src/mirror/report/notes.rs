@@ -4,9 +4,6 @@ use zeolite_mirror::{Cause, Collection, Finding, Settings};
 
 use super::collection::private_address_note;
 
-/// Maximum failures in a `--people` summary, which may involve many faulty relays.
-const SHOWN_FAILURES_MAX: usize = 3;
-
 /// A `--people` summary is filled with notes up to this many findings. One note is always allowed.
 const ADVICE_MAX: usize = 2;
 
@@ -55,13 +52,11 @@ pub(super) fn urgent_findings(
     collection: Option<&Collection>,
 ) -> Vec<String> {
     let note = |cause: &Cause| findings.iter().find(|it| it.cause == *cause && !it.is_failure);
-    let mut failures: Vec<_> =
-        findings.iter().filter(|it| it.is_failure).map(with_advice).collect();
+    let failures: Vec<_> = findings.iter().filter(|it| it.is_failure).map(with_advice).collect();
     let mut notes: Vec<_> =
         urgent_causes(settings).iter().filter_map(note).map(with_advice).collect();
     notes.extend(collection.and_then(private_address_note));
     if !settings.people.is_empty() {
-        failures.truncate(SHOWN_FAILURES_MAX);
         notes.truncate(ADVICE_MAX.saturating_sub(failures.len()).max(1));
     }
     [failures, notes].concat()
@@ -69,11 +64,10 @@ pub(super) fn urgent_findings(
 
 /// The one line about direct messages. It does not suggest authenticating, because an ordinary key
 /// reads only its own messages, and strfry accepts no key by default.
-pub(super) fn direct_messages_note(findings: &[Finding]) -> Option<&'static str> {
-    let has = |cause| findings.iter().any(|finding| finding.cause == cause);
-    if has(Cause::Withheld) {
-        return Some("note: a relay withholds some of its events, probably direct messages");
+pub(super) fn direct_messages_note(findings: &[Finding]) -> Option<String> {
+    let find = |cause| findings.iter().find(|finding| finding.cause == cause);
+    if find(Cause::Withheld).is_some() {
+        return Some("note: a relay withholds some of its events, probably direct messages".into());
     }
-    has(Cause::PrivateKinds)
-        .then_some("note: direct messages may be missing, because many relays keep them private")
+    find(Cause::PrivateKinds).map(|finding| format!("note: {}", finding.what))
 }

@@ -73,7 +73,7 @@ pub(super) fn summary(outcome: &RunOutcome, seconds: f64, verbosity: Verbosity) 
     }
     if verbosity != Verbosity::Verbose && outcome.is_success() {
         let findings: Vec<_> = mirrors.iter().flat_map(MirrorOutcome::findings).cloned().collect();
-        lines.extend(notes::direct_messages_note(&findings).map(str::to_owned));
+        lines.extend(notes::direct_messages_note(&findings));
     }
     let upstreams: Vec<_> = mirrors.iter().flat_map(MirrorOutcome::upstreams).collect();
     without_repeated_causes(&lines.join("\n"), &upstreams)

@@ -111,6 +111,7 @@ impl Scheduler {
             for finding in findings.filter(|finding| finding.cause != Cause::InboxUnread) {
                 let is_required = match finding.cause {
                     Cause::LocalFailure => true,
+                    Cause::PrivateUnread => upstream.route.is_configured || upstream.route.is_own,
                     _ => is_failing && finding.is_failure,
                 };
                 let key = (Reverse(is_required), finding.cause);
@@ -137,7 +138,7 @@ impl Scheduler {
 
     fn advice(&self, finding: &Finding, upstream: &Upstream) -> &'static str {
         match finding.cause {
-            Cause::Login | Cause::PrivateKinds
+            Cause::Login | Cause::PrivateKinds | Cause::PrivateUnread
                 if self.has_people() && !self.authenticates(upstream) =>
             {
                 "where the relay supports authentication, add --auth-key-file and --auth-at people"

@@ -2,7 +2,7 @@
 
 use zeolite_client::Refused;
 
-use crate::machine::interface::{ComparisonId, Effect, ReconcileStep};
+use crate::machine::interface::{ComparisonId, Effect, ReconcileStep, Side};
 use crate::machine::into_relay::DestinationRelay;
 use crate::machine::peer::Peer;
 use crate::machine::plan::span::Span;
@@ -33,6 +33,13 @@ impl Context<'_> {
     /// Whether all of the catch-up's requests and local writes have completed.
     pub(super) fn is_idle(&self) -> bool {
         self.peer.is_idle() && !self.transfers.inbox.is_awaited()
+    }
+
+    pub(super) fn peer_of(&mut self, side: Side) -> &mut Peer {
+        match &mut self.into {
+            Some(into) if side == Side::Into => &mut into.peer,
+            _ => self.peer,
+        }
     }
 
     /// The sync direction for a window. Deletion windows and kept windows are download-only.

@@ -196,6 +196,10 @@ impl Machine {
                 self.transfers.record_withheld_locally(&id);
                 self.evidence.add(Observation::Withheld(1));
             }
+            DestinationEvent::Probed(probed) => {
+                let (catch_up, mut ctx) = self.context();
+                catch_up.handle_destination_probe(&probed, &mut ctx);
+            }
             DestinationEvent::MayHaveNewEvents => self.schedule.record_gap(),
         }
     }

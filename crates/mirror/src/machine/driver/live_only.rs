@@ -34,6 +34,8 @@ impl Machine {
     }
 
     pub(super) fn advance_live_only(&mut self) {
+        let (catch_up, mut ctx) = self.context();
+        catch_up.pump_privilege_check(&mut ctx);
         if self.schedule.take_due(self.peer.now()).is_some() {
             self.retry_live();
             self.evidence.mark_changed();

@@ -30,6 +30,7 @@ impl Peer {
                     .extend(self.upload.take_reconnect_reason().map(PeerEvent::Fault));
             }
             FromRelay::Auth { challenge } => {
+                self.has_challenged = true;
                 let now = client.now();
                 if client.login_mut().begin(&challenge, now) {
                     client.push_action(Action::SignLogin { challenge });

@@ -190,11 +190,19 @@ impl Scope {
         live
     }
 
-    pub(in crate::machine) fn has_private_kinds(&self) -> bool {
-        self.of(Role::Main).chain(self.of(Role::Private)).any(|filter| {
-            private_part(filter).is_some()
-                || filter.kinds.iter().flatten().any(|kind| kind.is_author_only())
-        })
+    /// The filters other than those for deletion requests.
+    pub(in crate::machine) fn requested(&self) -> impl Iterator<Item = &Filter> {
+        self.of(Role::Main).chain(self.of(Role::Private))
+    }
+
+    pub(in crate::machine) fn admits(&self, kind: Kind) -> bool {
+        self.requested().any(|filter| admits(filter, kind))
+    }
+
+    /// The stored kinds in scope that a relay may keep private.
+    pub(in crate::machine) fn private_kinds(&self) -> Vec<Kind> {
+        let kinds = Kind::all_that(Kind::may_be_private);
+        kinds.filter(|kind| !kind.is_ephemeral() && self.admits(*kind)).collect()
     }
 
     /// Whether the filters miss deletion requests by the authors of mirrored events.

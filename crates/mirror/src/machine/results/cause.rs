@@ -108,7 +108,7 @@ causes! {
     NothingShown = "nothing_shown", note;
     /// The filter includes messages, application data or drafts, but the mirror did not
     /// authenticate, or its key cannot read other people's messages. A client cannot tell how many
-    /// of these events are hidden.
+    /// of these events are hidden. If you asked for them explicitly, see `private_unread`.
     PrivateKinds = "private_kinds", note;
     /// The filter excludes deletion requests, or the upstream refuses to serve them.
     NoDeletions = "no_deletions", note;
@@ -160,6 +160,9 @@ causes! {
     ProtectedThere = "protected_there", failure_with_private;
     /// Events of private kinds were not uploaded. Use `--private` to send them to your own replica.
     PrivateHeldBack = "private_held_back", note;
+    /// The relay does not serve private kinds that you asked for, by naming them in the filter or by
+    /// setting `private` on a mirror that downloads. The finding lists the kinds.
+    PrivateUnread = "private_unread", failure;
 }
 
 #[cfg(test)]

@@ -75,6 +75,8 @@ pub(in crate::machine) enum Observation {
     Anonymous,
     /// The upstream serves none of other people's private events to the mirror's key.
     Unprivileged,
+    /// A relay does not serve this private kind, which the user has asked for.
+    PrivateUnread(Kind),
     /// The upstream rejects the gift wraps of a collector's people.
     PrivateRefused(String),
     /// The upstream returned at least one event, which cancels `ReturnedNothing`.
@@ -145,6 +147,7 @@ impl Observation {
             Self::Withheld(_) | Self::Redacted(_) => Cause::Withheld,
             Self::AuthRequired(_) | Self::LoginRefused(_) => Cause::Login,
             Self::Anonymous | Self::Unprivileged | Self::PrivateRefused(_) => Cause::PrivateKinds,
+            Self::PrivateUnread(_) => Cause::PrivateUnread,
             Self::ReturnedEvents => return None,
             Self::ReturnedNothing => Cause::NothingShown,
             Self::Rescanned => Cause::PastNotRead,

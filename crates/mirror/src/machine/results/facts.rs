@@ -38,16 +38,26 @@ impl Run<'_> {
             _ => {}
         }
         let ended = ended.or_else(|| self.error(&findings));
-        findings.into_iter().map(Fact::Missing).chain(ended.map(Fact::Ended)).collect()
+        let fact = |finding: Finding| match finding.cause {
+            // The people's other events have been read, and only the collector knows whose relay this is.
+            Cause::PrivateUnread if strategy.subject == SyncSubject::People => {
+                Fact::Optional(finding)
+            }
+            _ => Fact::Missing(finding),
+        };
+        findings.into_iter().map(fact).chain(ended.map(Fact::Ended)).collect()
     }
 
     /// `None` if nothing is missing for this cause, or if another lane makes up for it.
     fn finding(&self, cause: Cause) -> Option<Finding> {
         let Self { settings, strategy, scope, evidence } = self;
-        let finding = messages::describe(cause, evidence, settings, strategy.subject);
+        let finding = messages::describe(cause, evidence, settings, strategy.subject, scope);
         let is_relevant = match (cause, strategy.key_use) {
             (Cause::Login, KeyUse::PublicLane { .. }) => return Some(messages::members_only()),
-            (Cause::Login, KeyUse::OnlyToWrite) => {
+            (Cause::PrivateUnread, KeyUse::PublicLane { .. }) => {
+                return Some(Finding { advice: messages::KINDS_PUBLIC_HERE_ADVICE, ..finding });
+            }
+            (Cause::Login | Cause::PrivateUnread, KeyUse::OnlyToWrite) => {
                 return Some(Finding { advice: messages::KEY_NOT_SHOWN_ADVICE, ..finding });
             }
             (Cause::NotLive, KeyUse::PrivateLane) => {
@@ -58,7 +68,11 @@ impl Run<'_> {
             (Cause::PrivateKinds, KeyUse::OnlyToWrite)
             | (Cause::PrivateKinds, KeyUse::PublicLane { has_private_lane: true })
             | (Cause::NothingShown, KeyUse::PrivateLane) => false,
-            (Cause::PrivateKinds, _) => settings.dir.is_down() && scope.has_private_kinds(),
+            (Cause::PrivateKinds, _) => {
+                settings.dir.is_down()
+                    && !scope.private_kinds().is_empty()
+                    && evidence.count(Cause::PrivateUnread) == 0
+            }
             // Many relays in a person's relay list have none of their events.
             (Cause::NothingShown, _) if strategy.subject == SyncSubject::People => false,
             (Cause::NothingShown, _) => settings.dir.is_down() && !evidence.has_events,
@@ -126,6 +140,7 @@ mod tests {
             (Observation::LoginRefused("no".into()), false),
             (Observation::LocalFailed("full".into()), false),
             (Observation::NotAccepted { id, text: "error".into() }, false),
+            (Observation::PrivateUnread(Kind(4)), false),
             (Observation::Contradicted("cut".into()), true),
             (Observation::Withheld(3), true),
             (Observation::KindsRefused { kinds: [Kind(7)].into(), text: "kind 7".into() }, true),

@@ -1,10 +1,14 @@
 //! The wording of a machine's findings: what is missing, and what to try next.
 
+use std::collections::BTreeSet;
+
 use zeolite_client::Refused;
+use zeolite_proto::Kind;
 
 use super::cause::Cause;
 use super::evidence::{Evidence, Observation, PagingFlaw};
 use super::progress::Finding;
+use crate::machine::plan::scope::Scope;
 use crate::machine::plan::span::Span;
 use crate::machine::plan::strategy::SyncSubject;
 use crate::settings::{Mode, Settings};
@@ -32,9 +36,13 @@ pub(super) fn key_only_writes() -> Finding {
     Finding::new(Cause::PublicOnly, 1, what.into(), advice)
 }
 
-/// The advice for [`Cause::Login`] if the relay that is read has not been shown the key.
+/// The advice if the relay that is read has not been shown the key.
 pub(super) const KEY_NOT_SHOWN_ADVICE: &str = "to read with the key, add --private, but only if the \
     destination is your own replica; to write, use a key that the destination accepts";
+
+/// The advice for [`Cause::PrivateUnread`] if a public store keeps the key from being used.
+pub(super) const KINDS_PUBLIC_HERE_ADVICE: &str = "to download them with the key, add these kinds to \
+    auth.private_kinds here; otherwise leave them out of the filter";
 
 pub(super) fn filter_lacks_deletions() -> Finding {
     let what = "deletions are not copied, since the filter's kinds leave out 5";
@@ -48,6 +56,7 @@ pub(super) fn describe(
     evidence: &Evidence,
     settings: &Settings,
     subject: SyncSubject,
+    scope: &Scope,
 ) -> Finding {
     let examples = evidence.examples(cause);
     let count = evidence.count(cause);
@@ -71,7 +80,18 @@ pub(super) fn describe(
         Cause::RefusedHere => {
             format!("the local rules reject {events}: {}", message_for(&examples[0]))
         }
-        Cause::PrivateKinds => message_for(&examples[examples.len() - 1]),
+        Cause::PrivateKinds => {
+            let events = private_events(scope.private_kinds());
+            format!("{events} may be missing: {}", message_for(&examples[examples.len() - 1]))
+        }
+        Cause::PrivateUnread => {
+            let kinds = examples.iter().filter_map(|example| match example {
+                Observation::PrivateUnread(kind) => Some(*kind),
+                _ => None,
+            });
+            let kinds = Kind::describe_all(kinds.collect::<BTreeSet<_>>());
+            format!("events of {kinds} were not read, because the relay keeps them private")
+        }
         _ if count > 1 => {
             format!("{} (and {} more of this kind)", message_for(&examples[0]), count - 1)
         }
@@ -91,6 +111,16 @@ pub(super) fn describe(
         _ => advice(cause, settings),
     };
     Finding::new(cause, count, what, advice)
+}
+
+fn private_events(kinds: Vec<Kind>) -> String {
+    let messages = kinds.iter().filter(|kind| kind.is_private_message()).count();
+    let what = match messages {
+        0 => "private events",
+        _ if messages == kinds.len() => "direct messages",
+        _ => "direct messages and other private events",
+    };
+    format!("{what} ({})", Kind::describe_all(kinds))
 }
 
 fn message_for(observation: &Observation) -> String {
@@ -143,13 +173,9 @@ fn message_for(observation: &Observation) -> String {
         }
         Observation::AuthRequired(text) => format!("the relay requires authentication: \"{text}\""),
         Observation::LoginRefused(text) => format!("the relay rejects the key: \"{text}\""),
-        Observation::Anonymous => {
-            "the relay may keep direct messages (kinds 4 and 1059) private".into()
-        }
+        Observation::Anonymous => "many relays keep them private".into(),
         Observation::Unprivileged => {
-            "the copy lacks the direct messages (kinds 4 and 1059) of other people, if the \
-             upstream has any: it shows none to this key"
-                .into()
+            "the upstream shows this key no messages of other people".into()
         }
         Observation::PrivateRefused(text) => format!("requests for gift wraps fail: \"{text}\""),
         Observation::ReturnedNothing => "the upstream returned no events".into(),
@@ -167,6 +193,7 @@ fn message_for(observation: &Observation) -> String {
         }
         Observation::RefusedThere(text) | Observation::RefusedHere(text) => format!("\"{text}\""),
         Observation::Withheld(_)
+        | Observation::PrivateUnread(_)
         | Observation::ReturnedEvents
         | Observation::Protected
         | Observation::ProtectedThere => String::new(),
@@ -219,6 +246,10 @@ fn advice(cause: Cause, settings: &Settings) -> &'static str {
         Cause::PrivateKinds => {
             "to copy them all, import the relay's export; a zeolite relay also serves them to the \
              keys in its auth.privileged_pubkeys"
+        }
+        Cause::PrivateUnread => {
+            "set auth_key_file (--auth-key-file) to a key in that relay's auth.privileged_pubkeys, or \
+             leave these kinds out of the filter; if both relays are yours, run them as a cluster"
         }
         Cause::NoDeletions => "mirror kind 5 from another relay, or deleted events stay here",
         Cause::RefusedKinds => {

@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Cause, Direction, End, Mode, Settings, Side};
 use zeolite_testkit::{Factory, TestRng, for_seeds, for_seeds_including};
 
-use super::{KINDS, describe, missing};
+use super::{KINDS, assert_fails_only_for_private_kinds, describe, missing};
 use crate::simulator::{START_TIME, Simulator};
 use crate::store::{Store, parse};
 use crate::support::{HOUR, history, ids, mirror, note, once};
@@ -69,7 +69,8 @@ fn repeat_sync_transfers_only_changes_and_finds_backdated_events() {
         assert_eq!(simulator.upstream.store.get(&ours.id()).is_some(), dir.is_up(), "{trace}");
         assert_eq!(notes.map(|cause| simulator.finding(cause).map(str::to_owned)), first_notes);
         let progress = simulator.machine.progress();
-        assert!(!progress.is_incomplete() && progress.trouble.is_none(), "{trace}");
+        assert_fails_only_for_private_kinds(&simulator, false);
+        assert!(progress.is_incomplete() || progress.trouble.is_none(), "{trace}");
         // At most one new event, four retries of rejected ones, and one unlisted event are
         // uploaded.
         assert!(progress.counts.sent - before.sent <= 6, "{trace}");
@@ -81,7 +82,7 @@ fn repeat_sync_transfers_only_changes_and_finds_backdated_events() {
 }
 
 #[test]
-fn private_events_that_keep_arriving_at_two_relays_are_no_failure() {
+fn private_events_that_keep_arriving_at_two_relays_fail_the_run_only_as_unread() {
     let events = history(100, 10, &[1]);
     for shared in [&[], &events[99..]] {
         for_seeds_including(&[890_692_078, 245_966_019], 4, |rng| {
@@ -93,7 +94,8 @@ fn private_events_that_keep_arriving_at_two_relays_are_no_failure() {
             shared.iter().for_each(|event| _ = into.store.publish(event));
             keep_busy(&mut simulator, Side::From);
             keep_busy(&mut simulator, Side::Into);
-            assert_eq!(simulator.end(), End::Converged, "{}", describe(&simulator));
+            simulator.end();
+            assert_fails_only_for_private_kinds(&simulator, false);
             let into = simulator.into.as_ref().expect("a second relay");
             assert!(events.iter().all(|event| into.store.get(&event.id()).is_some()));
             // A set whose oldest event arrives while it is checked looks truncated, and is paginated.

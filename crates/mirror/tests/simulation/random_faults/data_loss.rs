@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use zeolite_mirror::{Direction, End, Mode, Settings};
+use zeolite_mirror::{Direction, Mode, Settings};
 use zeolite_proto::{Event, EventId, Filter};
 use zeolite_testkit::{TestRng, for_seeds};
 
-use super::{KINDS, describe};
+use super::{KINDS, assert_fails_only_for_private_kinds, describe};
 use crate::simulator::Simulator;
 use crate::store::Store;
 use crate::support::{HOUR, history, ids, mirror, once};
@@ -45,7 +45,8 @@ fn both_sides(simulator: &Simulator<'_>) -> [HashSet<EventId>; 2] {
 fn sync(simulator: &mut Simulator<'_>, settings: &Settings) {
     if settings.once {
         simulator.restart(settings.clone(), SECOND);
-        assert_eq!(simulator.end(), End::Converged, "{}", describe(simulator));
+        simulator.end();
+        assert_fails_only_for_private_kinds(simulator, false);
     } else {
         simulator.disconnect();
         simulator.run(simulator.now() + HOUR / 10);

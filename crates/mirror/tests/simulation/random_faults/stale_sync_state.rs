@@ -7,7 +7,10 @@ use rand::{RngExt, SeedableRng};
 use zeolite_mirror::{Cause, Direction, End, Machine, Mode, Settings};
 use zeolite_testkit::{TestRng, for_seeds_including};
 
-use super::{describe, missing, random_events, random_negentropy, random_settings};
+use super::{
+    assert_fails_only_for_private_kinds, describe, missing, random_events, random_negentropy,
+    random_settings,
+};
 use crate::store::Store;
 use crate::support::{HOUR, history, ids, mirror, once};
 use crate::upstream::Profile;
@@ -54,7 +57,8 @@ fn run_after_a_change_of_the_upstream_is_complete() {
             events.into_iter().partition(|_| rng.random_ratio(1, 3));
         let mut simulator = mirror(settings.clone(), behaviour, &theirs, rng);
         ours.iter().for_each(|event| _ = simulator.local.store.publish(event));
-        if simulator.rng.random_ratio(1, 3) {
+        let is_visiting = simulator.rng.random_ratio(1, 3);
+        if is_visiting {
             simulator.make_machine = Machine::visiting;
         }
         for _ in 0..simulator.rng.random_range(1..=2) {
@@ -69,7 +73,9 @@ fn run_after_a_change_of_the_upstream_is_complete() {
         if settings.once {
             let pause = *[SECOND, HOUR * 30].choose(simulator.rng).expect("two");
             simulator.restart(settings.clone(), pause);
-            assert_eq!(simulator.end(), End::Converged, "{}", describe(&simulator));
+            simulator.end();
+            let is_for_people = is_visiting && settings.filter.authors.is_some();
+            assert_fails_only_for_private_kinds(&simulator, is_for_people);
         } else {
             simulator.run(simulator.now() + HOUR * 3 / 2);
         }

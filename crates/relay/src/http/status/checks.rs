@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::time::{MissedTickBehavior, interval};
+use zeolite_mirror::{Cause, Finding};
 use zeolite_store::Store;
 
 use crate::config::{Config, host_limits};
@@ -30,6 +31,7 @@ pub(in crate::http) struct CheckState {
     search_lag: ConditionTimer,
     /// One outage timer per mirror, in configuration order.
     mirror_outages: Vec<ConditionTimer>,
+    mirror_failures: Vec<ConditionTimer>,
     /// [`Store::skipped`] at the last run.
     corrupt_reads: u64,
 }
@@ -66,6 +68,7 @@ impl HttpState {
         problems.set(Condition::StoreNearlyFull, low_space_warning(&self.config, store));
         problems.set(Condition::SearchStalled, history.search_stall(app, now));
         problems.set(Condition::MirrorDown, history.dead_mirrors(&self.mirrors, now));
+        problems.set(Condition::MirrorIncomplete, history.incomplete_mirrors(&self.mirrors, now));
         backup_status::report(store.dir(), problems);
         let skipped = store.skipped();
         if std::mem::replace(&mut history.corrupt_reads, skipped) < skipped {
@@ -97,6 +100,23 @@ impl CheckState {
                 let (name, minutes) = (&mirror.settings.name, down_time.as_secs() / 60);
                 let reason = progress.trouble.as_deref().unwrap_or("no upstream responds");
                 causes.push(format!("mirror {name} has been down for {minutes} minutes: {reason}"));
+            }
+        }
+        causes
+    }
+
+    fn incomplete_mirrors(&mut self, mirrors: &[MirrorStatus], now: Instant) -> Vec<String> {
+        self.mirror_failures.resize_with(mirrors.len(), ConditionTimer::default);
+        let mut causes = Vec::new();
+        for (mirror, timer) in mirrors.iter().zip(&mut self.mirror_failures) {
+            let progress = mirror.progress.borrow();
+            let is_lasting = timer.observe(progress.is_incomplete(), now) >= MIRROR_OUTAGE_GRACE;
+            // Waiting does not help with private kinds.
+            let is_due =
+                |it: &&Finding| it.is_failure && (is_lasting || it.cause == Cause::PrivateUnread);
+            if let Some(Finding { what, advice, .. }) = progress.findings.iter().find(is_due) {
+                let name = &mirror.settings.name;
+                causes.push(format!("mirror {name} is incomplete: {what}; next: {advice}"));
             }
         }
         causes

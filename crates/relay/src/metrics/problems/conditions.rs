@@ -144,6 +144,10 @@ conditions! {
     /// A mirror has been unable to reach its upstream for ten minutes, or has stopped.
     MirrorDown: Error = "mirror_down",
         "Check the upstream's URL and this machine's network, or remove the `[[mirror]]` table.";
+    /// A mirror may not read the private kinds that its table asks for, or has had another failure for ten minutes.
+    MirrorIncomplete: Error = "mirror_incomplete",
+        "Follow the advice after the cause, and reload if you change the `[[mirror]]` table. The \
+         mirror keeps retrying.";
     /// The configuration is more open than the store has been, which may be a mistake.
     AccessWidened: Warning = "access_widened",
         "Restore the restriction and reload. If the change is intended, reload once with \
