@@ -21,8 +21,8 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::{
-    Budget, Connector, End, Finding, LocalStore, Mirror, Pool, Proxy, RelayAddress, Settings,
-    Summary, Target,
+    Budget, Connector, End, LocalStore, Mirror, Pool, Proxy, RelayAddress, Settings, Summary,
+    Target,
 };
 use zeolite_relay::Monitor;
 use zeolite_relay::cli::service::{Metrics, StatusSocket, UploadView};
@@ -327,8 +327,7 @@ impl FinishedRun {
     fn with_held_back(mut self, config: &Config, store: &Store) -> anyhow::Result<Self> {
         for mirror in self.outcome.mirrors.iter_mut().filter(|it| it.settings.dir.is_up()) {
             let view = UploadView::standalone(config, store, &mirror.settings);
-            let held_back = view.count_held_back(store, mirror.settings.all_filters())?;
-            if let Some(finding) = Finding::private_held_back(held_back) {
+            if let Some(finding) = view.held_back(store, mirror.settings.all_filters())? {
                 mirror.add_finding(finding);
             }
         }

@@ -87,6 +87,7 @@ fn upload_holds_back_private_kinds_until_the_switch_sends_the_backlog() {
             assert_eq!(summary["held_back"], 2, "{flags}: {summary}");
             let note = finding(&summary, "private_held_back").expect("the summary has a note");
             assert!(note["advice"].to_string().contains("--private"), "{note}");
+            assert_eq!(note["what"], "held back 2 private events of kinds 4, 1059");
         }
         assert_no_id_sent(&upstream, &fixture.messages);
 

@@ -7,11 +7,12 @@ pub(super) mod read_back;
 pub(super) mod restore_delivery;
 mod uploads;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use zeolite_client::is_too_old;
-use zeolite_proto::{Event, EventId, Outcome, Prefix, StorageLimit, Timestamp};
+use zeolite_proto::{Event, EventId, Kind, Outcome, Prefix, StorageLimit, Timestamp};
 
 use self::ingest_queue::Entry;
 pub(super) use self::ingest_queue::{IngestQueue, Origin};
@@ -46,6 +47,8 @@ pub(super) struct Transfers {
     /// False if a second relay is the local side.
     pub has_store: bool,
     pub held_kinds: HeldKinds,
+    /// The kinds of the events that have been held back.
+    pub kinds_held_back: BTreeSet<Kind>,
     /// How far back the store accepts events, if it tells.
     pub horizon: Option<Horizon>,
     is_dry_run: bool,
@@ -192,6 +195,7 @@ impl Transfers {
         let is_held = self.held_kinds.contain(event.kind());
         if is_held {
             self.ledger.mark(&event.id(), Mark::HeldBack);
+            self.kinds_held_back.insert(event.kind());
         }
         is_held
     }

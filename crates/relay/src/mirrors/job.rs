@@ -15,7 +15,8 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use zeolite_mirror::{
-    Budget, Connector, End, Environment, Finding, Mirror, Pool, Progress, Settings, Summary, Target,
+    Budget, Connector, End, Environment, Fact, Mirror, Pool, Progress, Settings, Summary, Target,
+    Verdict,
 };
 use zeolite_proto::Kind;
 use zeolite_settings::{Table, Value};
@@ -162,7 +163,7 @@ impl Job {
         let earlier_warnings = size_warnings();
         let name = &status.settings.name;
         tracing::info!(mirror = %name, process, "a mirror job has started");
-        let Summary { mut end, counts } = match budget {
+        let Summary { end, counts } = match budget {
             Some(budget) => {
                 let pool = Pool::new(&budget);
                 pool.count_copies();
@@ -179,14 +180,18 @@ impl Job {
                 store.fsync().context("cannot flush the store")?;
             }
             if !settings.dir.is_up() {
-                return Ok(0);
+                return Ok(None);
             }
-            privacy.upload_view.count_held_back(&store, settings.all_filters())
+            privacy.upload_view.held_back(&store, settings.all_filters())
         };
-        match spawn_blocking(finish).await.map_err(anyhow::Error::from).flatten() {
-            Ok(held_back) => progress.findings.extend(Finding::private_held_back(held_back)),
-            Err(error) => end = End::LocalFailed(format!("{error:#}")),
-        }
+        let last_fact = match spawn_blocking(finish).await.map_err(anyhow::Error::from).flatten() {
+            Ok(held_back) => held_back.map(Fact::Missing),
+            Err(error) => Some(Fact::Ended(End::LocalFailed(format!("{error:#}")))),
+        };
+        let run = Fact::Part(Verdict { end, findings: progress.findings });
+        let Verdict { end, findings } =
+            Verdict::conclude(&status.settings, last_fact.into_iter().chain([run]));
+        progress.findings = findings;
         let (stored, sent) = (progress.counts.stored, progress.counts.sent);
         tracing::info!(mirror = %name, process, %end, stored, sent, "a mirror job has ended");
         let size_warning = size_warnings().into_iter().find(|it| !earlier_warnings.contains(it));

@@ -9,7 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use zeolite_mirror::{Direction, LocalSet, ReconcileError, SetStep, Settings, visible_set};
+use zeolite_mirror::{
+    Direction, Finding, LocalSet, ReconcileError, SetStep, Settings, visible_set,
+};
 use zeolite_proto::{EventId, EventRef, Filter, Kind, PrivateKinds, Viewer};
 use zeolite_reconcile::SortedSet;
 use zeolite_store::{ReadError, Store, count};
@@ -100,20 +102,22 @@ impl UploadView {
         Ok(kept)
     }
 
-    /// Counts the stored events that match the filters, but are outside this view. Blocks.
-    pub fn count_held_back(&self, store: &Store, filters: &[Filter]) -> anyhow::Result<u64> {
-        let mut held = filters.to_vec();
-        if let Some(viewer) = &self.viewer {
-            for filter in &mut held {
-                let private = viewer.private_kinds().kinds().iter().copied();
-                let is_wanted =
-                    |kind: &Kind| filter.kinds.as_ref().is_none_or(|it| it.contains(kind));
-                filter.kinds = Some(private.filter(is_wanted).collect());
+    /// Reports the stored events that match the filters, but are of this view's private kinds. Blocks.
+    pub fn held_back(&self, store: &Store, filters: &[Filter]) -> anyhow::Result<Option<Finding>> {
+        let everything = Arc::new(Viewer::of_everything().remote());
+        let mut events = 0;
+        let mut kinds = BTreeSet::new();
+        for kind in self.viewer.iter().flat_map(|viewer| viewer.private_kinds().kinds()) {
+            let is_wanted = |it: &&Filter| it.kinds.as_ref().is_none_or(|it| it.contains(kind));
+            let held: Vec<_> =
+                filters.iter().filter(is_wanted).map(|it| it.clone().kinds([kind.0])).collect();
+            let counted = count(store, &held, &everything, clock::now(), &mut |_| true);
+            if let Some(counted @ 1..) = counted.context("cannot count the private events")? {
+                events += counted;
+                kinds.insert(*kind);
             }
         }
-        let everything = Arc::new(Viewer::of_everything().remote());
-        let counted = count(store, &held, &everything, clock::now(), &mut |_| true);
-        Ok(counted.context("cannot count the private events")?.unwrap_or(0))
+        Ok(Finding::private_held_back(events, &kinds))
     }
 }
 

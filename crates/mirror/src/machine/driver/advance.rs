@@ -204,7 +204,8 @@ impl Machine {
         }
         let Self { settings, strategy, scope, .. } = self;
         let mut facts = Run { settings, strategy, scope, evidence: &evidence }.facts(ended);
-        let held_back = Finding::private_held_back(self.transfers.ledger.count(Mark::HeldBack));
+        let held = self.transfers.ledger.count(Mark::HeldBack);
+        let held_back = Finding::private_held_back(held, &self.transfers.kinds_held_back);
         facts.extend(held_back.map(Fact::Missing));
         let Verdict { end, findings } = Verdict::conclude(settings, facts);
         self.progress.findings = findings;

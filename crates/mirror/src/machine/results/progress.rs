@@ -1,11 +1,12 @@
 //! A mirror's progress reports and final summary.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use zeolite_proto::Kind;
 
 use super::cause::Cause;
 use super::collection::{Collection, UpstreamState};
@@ -128,10 +129,10 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// The note that an upload has left out `count` private events. `None` if there are none.
-    pub fn private_held_back(count: u64) -> Option<Self> {
+    /// The note that an upload has left out `count` private events of these kinds. `None` if there are none.
+    pub fn private_held_back(count: u64, kinds: &BTreeSet<Kind>) -> Option<Self> {
         let events = if count == 1 { "event" } else { "events" };
-        let what = format!("held back {count} private {events}, such as direct messages");
+        let what = format!("held back {count} private {events} of {}", Kind::describe_all(kinds));
         let advice = "to send them to your own replica, add --private, or set private = true in the \
                       [[mirror]] table";
         (count > 0).then(|| Self::new(Cause::PrivateHeldBack, count, what, advice))
