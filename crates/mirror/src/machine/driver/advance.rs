@@ -142,7 +142,9 @@ impl Machine {
             return self.finish(end);
         }
         let now = self.peer.now();
-        if end.is_success() {
+        // An early retry would not reveal private kinds, so they wait for the next audit.
+        let mut failures = self.progress.findings.iter().filter(|finding| finding.is_failure);
+        if failures.all(|finding| finding.cause == Cause::PrivateUnread) {
             self.schedule.record_success(now);
             return self.peer.client.note_gain();
         }
