@@ -152,7 +152,6 @@ impl Resolved {
 
     /// Fills in derived mirror settings, and returns an error for each conflict between settings.
     fn derive_and_validate(&mut self) -> Vec<String> {
-        self.config.auth.has_explicit_private_kinds = self.is_given("auth.private_kinds");
         let mut errors = Vec::new();
         for (one, other) in UPPER_BOUNDS {
             let values = self.number(one).zip(self.number(other));

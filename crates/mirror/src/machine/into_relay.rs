@@ -27,7 +27,9 @@ use super::recent_ids::RecentIds;
 use super::results::evidence::Observation;
 use super::set_check::{SetCheck, SetVerdict};
 use super::transfers::read_back::ReadBack;
-use super::transfers::{IngestQueue, deleted_as_superseded, is_relay_announcement, rejection_label};
+use super::transfers::{
+    IngestQueue, deleted_as_superseded, is_relay_announcement, rejection_label,
+};
 use crate::settings::{Direction, Settings};
 
 /// Consecutive connections without progress that are retried transparently. After that, the machine

@@ -445,7 +445,7 @@ mod tests {
         drop(runtime);
         let event = EventParser::new().parse(&Factory::unsigned(1).draft(0).json()).unwrap();
         let id = event.id();
-        worker.execute(Effect::Ingest(vec![event]), false);
+        worker.execute(Effect::Ingest(vec![event]));
         let Ok(Input::Ingested(outcomes)) = result_receiver.try_recv() else {
             panic!("no outcome")
         };

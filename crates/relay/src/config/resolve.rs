@@ -124,6 +124,7 @@ fn load_with(
         .map_err(|errors| anyhow!("the configuration is not usable\n  {}", errors.join("\n  ")))?;
     resolved.file = file.map(Path::to_owned);
     resolved.config.store.is_archive_set = resolved.is_given("store.archive");
+    resolved.config.auth.has_explicit_private_kinds = resolved.is_given("auth.private_kinds");
     if let Some(bytes) = usable_memory::bytes() {
         resolved.scale_memory_limits(bytes);
     }

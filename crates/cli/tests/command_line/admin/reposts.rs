@@ -76,8 +76,7 @@ fn reposts_of_banned_note_are_blocked_on_publish_and_import() {
         assert_eq!(dir.run("import all --db store").count("stored"), unaffected.len() as u64);
         drop(relay);
         assert_eq!(dir.run("import all --policy --db store").count("stored"), 0);
-        // An offline import without `--policy` ignores bans, so the next start must purge these.
-        assert_eq!(dir.ok("import all --db store").count("stored"), banned.len() as u64);
+        assert_eq!(dir.run("import all --db store").count("stored"), 0);
         let relay = dir.serve("store");
         eventually("only the others are left", || served_ids(&relay) == ids_of(&unaffected));
     }

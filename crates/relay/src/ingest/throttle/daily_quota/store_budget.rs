@@ -128,9 +128,8 @@ impl StoreBudget {
     ) -> bool {
         let is_filling = self.established.through() == Seq::ZERO
             || (origin.is_from_node() && self.established.is_importing.load(Ordering::Relaxed));
-        !origin.is_import()
-            && !(is_filling && event.is_older(DAY_S, now))
-            && origin.responsible_member(event, policy).is_none()
+        let is_history = origin.is_import() || (is_filling && event.is_older(DAY_S, now));
+        !is_history && origin.responsible_member(event, policy).is_none()
     }
 
     pub(super) fn charge(
