@@ -49,7 +49,7 @@ impl Query {
 
     pub(in crate::machine) fn handle(&mut self, event: PageEvent, peer: &mut Peer) {
         match event {
-            PageEvent::Received(event, _) if !is_surplus(&self.filter, event.view()) => {
+            PageEvent::Received(event, _) if !self.is_surplus(&event) => {
                 let bytes = event.record_bytes();
                 if self.events.insert(event.id(), event).is_none() {
                     self.bytes += bytes;
@@ -68,6 +68,11 @@ impl Query {
             PageEvent::Refused(window, refused) => self.on_refused(&window, refused, peer),
             _ => {}
         }
+    }
+
+    fn is_surplus(&self, event: &Event) -> bool {
+        self.filters.iter().any(|filter| is_surplus(filter, event.view()))
+            && !self.filters.iter().any(|filter| filter.matches(event.view()))
     }
 
     fn on_refused(&mut self, window: &Window, refused: Refused, peer: &mut Peer) {
