@@ -92,6 +92,9 @@ pub struct SyncCommand {
     /// The binary to run, if it differs from the relay binary.
     pub program: Option<String>,
     pub command: Vec<String>,
+    /// Appended to the command unless it only downloads.
+    #[serde(default)]
+    pub upload_flags: Vec<String>,
 }
 
 impl SyncCommand {

@@ -293,7 +293,8 @@ impl<'a> Instance<'a> {
             values.push(("bin", program.to_string_lossy().into_owned()));
         }
         let Some((download, import)) = sync.pipeline() else {
-            let command = [&sync.command, flags].concat();
+            let upload_flags = if direction == "down" { &[][..] } else { &sync.upload_flags };
+            let command = [&sync.command, upload_flags, flags].concat();
             return self.spawn("sync command", &command, &values, Stdio::null(), Stdio::null());
         };
         let (reader, writer) = io::pipe()?;

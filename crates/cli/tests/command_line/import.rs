@@ -80,7 +80,8 @@ fn import_applies_write_policy_only_with_policy_flag() {
         assert!(ran.stderr.contains(reason), "no {reason:?} in {}", ran.stderr);
     }
     let line = "import events.ndjson --db store --config rules.toml";
-    dir.run(line).assert_counts(&[("read", 13), ("stored", 6), ("duplicate", 7)]);
+    // Bans apply either way.
+    dir.run(line).assert_counts(&[("read", 13), ("stored", 3), ("duplicate", 7), ("refused", 3)]);
 }
 
 #[test]
@@ -165,7 +166,8 @@ fn events_that_can_never_be_valid_are_counted_apart_and_do_not_change_the_exit_c
     dir.write_lines("export.ndjson", &lines);
     for stored in [1, 0] {
         let ran = dir.ok("import export.ndjson --db store");
-        ran.assert_counts(&[("read", 5), ("stored", stored), ("invalid", 4), ("refused", 0)]);
+        ran.assert_counts(&[("read", 5), ("stored", stored), ("duplicate", 1 - stored)]);
+        assert_eq!(ran.count("invalid"), 4);
         assert!(ran.stderr.contains("kind is above 65535 (line 4)"), "{}", ran.stderr);
     }
 
@@ -175,5 +177,6 @@ fn events_that_can_never_be_valid_are_counted_apart_and_do_not_change_the_exit_c
     dir.write_lines("export.ndjson", &lines);
     let ran = dir.run("import export.ndjson --db store");
     assert_eq!(ran.code, 3);
-    ran.assert_counts(&[("invalid", 4), ("refused", 2)]);
+    ran.assert_counts(&[("read", 7), ("duplicate", 1), ("refused", 2)]);
+    assert_eq!(ran.count("invalid"), 4);
 }

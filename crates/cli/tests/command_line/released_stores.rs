@@ -103,7 +103,7 @@ fn stat_value(stats: &CommandOutput, name: &str) -> usize {
 #[test]
 fn commands_that_read_work_on_every_format_and_change_nothing() {
     let empty = test_dir();
-    let upstream = empty.serve("store");
+    let upstream = empty.serve("store --set auth.private_kinds=[]");
     for format in 1..=FORMAT_VERSION {
         let dir = released_store(format);
         let before = files(&dir.path("store"));

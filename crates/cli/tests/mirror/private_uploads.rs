@@ -312,7 +312,8 @@ fn replica_is_complete_without_the_announcements_of_the_original() {
         announce(8_000, json!([["-"]])),
         announce(0, json!([["-"], ["client", "zeolite"]])),
     ];
-    fixture.import(&announcements);
+    fixture.store.0.write_lines("announcements", &announcements);
+    fixture.store.relay("import announcements --protected --db db --config a.toml");
     let replica = Relay::start(OPEN);
     let upload = fixture.store.collect(&format!("--from {} --dir up --private", replica.url));
     assert!(finding(&upload, "protected_there").is_none());

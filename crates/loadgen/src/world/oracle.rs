@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashSet};
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use zeolite_proto::{Event, EventId, Filter, Kind, PubKey};
+use zeolite_proto::{Event, EventId, Filter, Kind, PubKey, TagStr};
 
 use super::{
     CONTACTS, INBOX_LIST, INDEXER, MENTION_KINDS, PROFILE, Person, RELAY_LIST, World, mentions,
@@ -86,8 +86,14 @@ impl World {
         }
         let collected: FxHashSet<PubKey> =
             self.collected.iter().map(|number| self.people[*number].author.pubkey).collect();
+        let is_relevant = |event: &Event| is_by_or_mentions(event, |key| collected.contains(&key));
+        // A deletion request is wanted with its target, although it need not mention anyone.
+        let removes_relevant = |request: &Event| {
+            request.kind() == Kind::DELETION
+                && all.values().any(|event| is_relevant(event) && deletes(request, event))
+        };
         let is_wanted = |event: &&Event| {
-            is_by_or_mentions(event, |key| collected.contains(&key))
+            (is_relevant(event) || removes_relevant(event))
                 && effective.fates[&event.id()] != Fate::Gone
         };
         judgement.unwanted.extend(stored.iter().filter(|id| !all.get(id).is_some_and(is_wanted)));
@@ -126,6 +132,16 @@ impl World {
     fn by_short_id(&self) -> FxHashMap<u128, &Event> {
         self.relay_events.iter().flatten().map(|event| (short_id(event.id()), event)).collect()
     }
+}
+
+fn deletes(request: &Event, event: &Event) -> bool {
+    let address = event.view().address().map(|address| address.to_string());
+    let names_event = |tag| match tag {
+        (b'e', TagStr::Hex(id)) => EventId(*id) == event.id(),
+        (b'a', TagStr::Text(text)) => address.as_ref().is_some_and(|it| it.as_bytes() == text),
+        _ => false,
+    };
+    request.pubkey() == event.pubkey() && request.view().letter_tags().any(names_event)
 }
 
 fn is_by_or_mentions(event: &Event, is_target: impl Fn(PubKey) -> bool) -> bool {

@@ -97,9 +97,9 @@ pub(crate) fn pause(store: &Store) {
 /// What happens to the positions of tables that are not going to run.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OtherTables {
-    /// They stay paused for the relay.
+    /// The positions stay paused for the relay.
     Keep,
-    /// They have been removed, or edited. An edited table continues from its former position.
+    /// The tables have been removed, or edited. An edited table continues from its former position.
     Drop,
 }
 

@@ -184,13 +184,14 @@ impl Job {
             }
             privacy.upload_view.held_back(&store, settings.all_filters())
         };
-        let last_fact = match spawn_blocking(finish).await.map_err(anyhow::Error::from).flatten() {
-            Ok(held_back) => held_back.map(Fact::Missing),
-            Err(error) => Some(Fact::Ended(End::LocalFailed(format!("{error:#}")))),
-        };
+        let (failure, held_back) =
+            match spawn_blocking(finish).await.map_err(anyhow::Error::from).flatten() {
+                Ok(held_back) => (None, held_back.map(Fact::Missing)),
+                Err(error) => (Some(Fact::Ended(End::LocalFailed(format!("{error:#}")))), None),
+            };
         let run = Fact::Part(Verdict { end, findings: progress.findings });
-        let Verdict { end, findings } =
-            Verdict::conclude(&status.settings, last_fact.into_iter().chain([run]));
+        let facts = [failure, Some(run), held_back].into_iter().flatten();
+        let Verdict { end, findings } = Verdict::conclude(&status.settings, facts);
         progress.findings = findings;
         let (stored, sent) = (progress.counts.stored, progress.counts.sent);
         tracing::info!(mirror = %name, process, %end, stored, sent, "a mirror job has ended");

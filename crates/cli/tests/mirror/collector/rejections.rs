@@ -91,7 +91,7 @@ fn mentions_are_collected_from_a_relay_that_requires_kinds() {
 }
 
 #[test]
-fn one_persons_notes_cost_at_most_twenty_filters() {
+fn one_persons_notes_cost_at_most_twenty_filters_and_one_to_confirm_their_end() {
     for has_list in [true, false] {
         let mut people = People::new();
         let home = Upstream::without_negentropy();
@@ -103,6 +103,6 @@ fn one_persons_notes_cost_at_most_twenty_filters() {
         collector.collect(&people.alice_flags(&home.url));
         collector.await_events(&notes);
         let seen = home.seen();
-        assert!(seen.filters <= 20, "{} filters: {}", seen.filters, seen.requests);
+        assert!(seen.filters <= 20 + 1, "{} filters: {}", seen.filters, seen.requests);
     }
 }

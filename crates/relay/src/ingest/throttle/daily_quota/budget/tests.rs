@@ -29,7 +29,7 @@ enum Content {
     OneInbox,
     AllInboxes,
     Requests,
-    /// The same 600 keys, which become known after a day.
+    /// 600 keys that return, and so become known after a day.
     ReturningKeys,
 }
 use Content::*;
