@@ -82,8 +82,11 @@ fn and_filter_transfers_exactly_its_matches_whatever_the_relay_makes_of_it() {
                 assert_eq!(transferred, (expected, expected, 0), "{case}");
             }
             assert_eq!(simulator.missing_counts(&green_tea()), (0, 0), "{case}");
-            let is_fetched_again = simulator.upstream.requested.iter().any(|it| it.ids.is_some());
-            assert!(!(is_compared && is_fetched_again), "{case}");
+            // A repeat samples some of the matches, and fetches none of the other events again.
+            let matches = ids(&simulator.local.store.query(&green_tea()));
+            let requested = simulator.upstream.requested.iter();
+            let mut requested = requested.flat_map(|filter| filter.ids.iter().flatten());
+            assert!(!is_compared || requested.all(|id| matches.contains(id)), "{case}");
         }
     }
 }

@@ -133,8 +133,8 @@ impl Machine {
         }
         // A new rule may keep events that were left out, which then need no space under the limit.
         let has_new_rules = earlier_rules.is_some() && earlier_rules != rules;
-        let readmits_left_out =
-            (is_raised || has_new_rules) && self.transfers.ledger.count(Mark::OverBudget) > 0;
+        let readmits_left_out = (is_raised || (has_new_rules && horizon.has_keep_rule()))
+            && self.transfers.ledger.count(Mark::OverBudget) > 0;
         self.transfers.horizon = Some(horizon);
         if readmits_left_out {
             self.context().1.retry(Mark::OverBudget);

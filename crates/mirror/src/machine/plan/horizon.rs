@@ -54,6 +54,11 @@ impl Horizon {
         self.retention.bytes_max.unwrap_or(u64::MAX)
     }
 
+    /// Whether a rule keeps some events for good, outside the size limit.
+    pub(in crate::machine) fn has_keep_rule(&self) -> bool {
+        self.retention.rules.iter().any(|rule| rule.age_s_max.is_none())
+    }
+
     fn has_size_limit(&self) -> bool {
         self.retention.bytes_max.is_some()
     }

@@ -28,7 +28,8 @@ use crate::ingest::throttle::usual_traffic::{DAY_S, WEEK_DAYS, accrued, idle_rat
 const SHARE_DIVISOR: u64 = 600;
 
 /// What a user writes on an ordinary day. 1/600 of a small budget is less than one event, so a share is
-/// at least this, times the square of the fraction that is left of what the rank may spend.
+/// at least this, times the square of the fraction that is left of the rank's own reserve, or of all
+/// that it may spend if that is more.
 const ORDINARY_DAY_BYTES: f64 = 32_768.0;
 
 /// The width of [`RecentBytes`], 256 KiB per row. One sender in 10,000 collides in both rows with a
@@ -214,7 +215,10 @@ impl Budget {
         let standing = self.standing(write, is_known);
         let (rank, left) = (standing as usize, self.reserves_left());
         let available = left[..=rank].iter().sum::<u64>().checked_sub(write.bytes)?;
-        let fraction_left = available as f64 / self.reserves()[..=rank].iter().sum::<u64>() as f64;
+        let reserves = self.reserves();
+        let of_own = left[rank] as f64 / reserves[rank] as f64;
+        let fraction_left =
+            of_own.max(available as f64 / reserves[..=rank].iter().sum::<u64>() as f64);
         let share_min = (ORDINARY_DAY_BYTES * fraction_left.powi(2)) as u64;
         let share = (available / SHARE_DIVISOR).max(share_min);
         // A message's party is its recipient, who has no say in how much arrives.
