@@ -191,6 +191,7 @@ fn check_healing(flood: &[Event], change: fn(&mut Simulator<'_>, &[Event]), rng:
         let served = simulator.upstream.store.query(&Filter::new());
         let is_wanted = |event: &&Event| {
             !simulator.upstream.behaviour.hidden.contains(&event.id())
+                && !simulator.local.store.over_quota.contains(&event.id())
                 && simulator.local.store.predict_outcome(event) == Outcome::Stored
         };
         let unread: Vec<_> = served.iter().filter(is_wanted).collect();
