@@ -119,6 +119,27 @@ pub fn free_on_disk(_: &Path) -> Option<usize> {
     None
 }
 
+/// Allocates disk space for this range of a file, without changing its length.
+#[cfg(target_os = "linux")]
+#[allow(unsafe_code, reason = "the standard library has no fallocate")]
+pub(crate) fn preallocate(path: &Path, range: Range<usize>) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    let file = OpenOptions::new().write(true).open(path)?;
+    let offset = range.start.try_into().map_err(io::Error::other)?;
+    let length = range.len().try_into().map_err(io::Error::other)?;
+    // SAFETY: the descriptor is open, and outlives the call.
+    match unsafe { libc::fallocate(file.as_raw_fd(), libc::FALLOC_FL_KEEP_SIZE, offset, length) } {
+        0 => Ok(()),
+        _ => Err(io::Error::last_os_error()),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn preallocate(_: &Path, _: Range<usize>) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Whether the address space has a free range of this size.
 #[cfg(unix)]
 #[allow(unsafe_code, reason = "the standard library cannot reserve address space")]

@@ -8,7 +8,7 @@ use crate::limits::{
 };
 use crate::memtable::Memtable;
 use crate::snapshot::Snapshot;
-use crate::system::free_on_disk;
+use crate::system::{free_on_disk, preallocate};
 use crate::tables::env;
 use crate::{Inner, Store};
 
@@ -96,6 +96,15 @@ impl Store {
         let FreeSpace { used_bytes, reserve_bytes, .. } = self.0.free_space();
         let growth = (used_bytes + reserve_bytes / 2).saturating_sub(self.file_bytes());
         growth.max(reserve_bytes / 16)
+    }
+
+    /// Claims a little disk space past the end of the file, where other programs cannot take it. A
+    /// store with few free pages could otherwise not even remove events once they have filled the
+    /// disk. Call it again when the file has grown. Does nothing if the file system can't do that.
+    pub fn preallocate_for_removals(&self) {
+        let end = self.file_bytes();
+        let bytes = RESERVE_PAGES_MIN * self.0.map.page_bytes;
+        let _may_be_unsupported = preallocate(&self.dir().join(env::DATA_FILE), end..end + bytes);
     }
 }
 

@@ -338,6 +338,19 @@ fn full_map_below_the_limit_rejects_events_until_the_limit_is_lowered() {
     assert_eq!(count_stored(&dir, "db", &accepted[accepted.len() - 60..]), 60);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn relay_claims_disk_space_for_removals_before_another_program_fills_the_disk() {
+    use std::os::unix::fs::MetadataExt;
+
+    let dir = test_dir();
+    let _relay = dir.serve("db");
+    eventually("the file has space past its end", || {
+        let file = std::fs::metadata(dir.path("db/data.mdb")).unwrap();
+        file.blocks() * 512 >= file.len() + (256 << 10)
+    });
+}
+
 #[test]
 fn fast_import_does_not_outrun_eviction_on_a_small_disk() {
     let dir = test_dir();

@@ -53,7 +53,12 @@ impl HttpState {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // The first tick is immediate, and a cluster node needs a moment to get ready.
         ticks.tick().await;
+        let mut file_bytes = 0;
         loop {
+            if std::mem::replace(&mut file_bytes, app.store.file_bytes()) != file_bytes {
+                let store = app.store.clone();
+                _ = tokio::task::spawn_blocking(move || store.preallocate_for_removals()).await;
+            }
             ticks.tick().await;
             self.check_problems(&app);
         }
