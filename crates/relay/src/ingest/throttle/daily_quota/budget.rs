@@ -30,7 +30,7 @@ const SHARE_DIVISOR: u64 = 600;
 /// What a user writes on an ordinary day. 1/600 of a small budget is less than one event, so a share is
 /// at least this, times the square of the fraction that is left of the rank's own reserve, or of all
 /// that it may spend if that is more.
-const ORDINARY_DAY_BYTES: f64 = 32_768.0;
+const ORDINARY_DAY_BYTES: f64 = 49_152.0;
 
 /// The width of [`RecentBytes`], 256 KiB per row. One sender in 10,000 collides in both rows with a
 /// flood from 300 addresses.
