@@ -286,21 +286,20 @@ impl Loads {
     ) -> Result<Option<Ticket>, Reason> {
         let now = clock::steady();
         let Some(mut write) = self.describe(event, now) else { return Ok(None) };
-        if charged.ids.contains(&event.id()) {
+        // Ignore read errors here: the store repeats these lookups, and reports them.
+        if charged.ids.contains(&event.id()) || self.store.contains(&event.id()).unwrap_or(false) {
             return Ok(None);
         }
-        // Ignore a read error here: the store repeats this lookup, and reports it.
         let replacement = Replacement::find(&self.store, event).unwrap_or_default();
         if let Some(Replacement { address, previous_bytes, .. }) = &replacement {
             let in_batch = charged.versions.get(address).copied().unwrap_or(0);
             write.bytes = write.bytes.saturating_sub(previous_bytes + in_batch);
         }
-        let must_store = || removes_events() || self.store.contains(&event.id()).unwrap_or(false);
 
         let state = &mut *self.state.lock();
         let (entry, room) = state.account_of(source, now.0);
         entry.report.count(source, write.bytes);
-        let cost = entry.account.charge(&write, &room, is_regular, &must_store);
+        let cost = entry.account.charge(&write, &room, is_regular, removes_events);
         let load = entry.account.load.as_ref();
         let allowance_left = load.map_or(u64::MAX, |load| load.allowance_left());
         let Some(cost) = cost else {

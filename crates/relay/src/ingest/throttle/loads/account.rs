@@ -155,7 +155,7 @@ impl Account {
         write: &Write,
         room: &Room<'_>,
         is_regular: &dyn Fn() -> bool,
-        must_store: &dyn Fn() -> bool,
+        removes_events: &dyn Fn() -> bool,
     ) -> Option<Cost> {
         if self.use_credit(write, room.now) {
             self.record(write, room.now);
@@ -177,7 +177,7 @@ impl Account {
             load.allows(&cost, if is_new { Claim::New } else { Claim::History })
                 || (is_new && load.allows(&cost, Claim::Regular) && is_regular())
         };
-        if is_allowed || must_store() {
+        if is_allowed || removes_events() {
             load.book(&cost, u64::saturating_add);
             return Some(cost);
         }
