@@ -32,9 +32,10 @@ const SHARE_DIVISOR: u64 = 600;
 /// that it may spend if that is more.
 const ORDINARY_DAY_BYTES: f64 = 49_152.0;
 
-/// The width of [`RecentBytes`], 256 KiB per row. One sender in 10,000 collides in both rows with a
-/// flood from 300 addresses.
+/// The size of [`RecentBytes`], 1 MiB in all. One sender in two million collides in every row with a
+/// flood of 600 keys from 300 addresses.
 const COUNTERS: usize = 1 << 15;
+const ROWS: usize = 4;
 
 /// An event to be stored. Keys are hashes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -286,25 +287,24 @@ impl Budget {
     }
 }
 
-/// The bytes that each sender has sent lately, and each party has stored: a count-min sketch with two rows, which
+/// The bytes that each sender has sent lately, and each party has stored: a count-min sketch, which
 /// is halved every day. It takes constant memory however many keys a flood uses.
 #[derive(Clone, Debug)]
 struct RecentBytes(Vec<u64>);
 
 impl Default for RecentBytes {
     fn default() -> Self {
-        Self(vec![0; 2 * COUNTERS])
+        Self(vec![0; ROWS * COUNTERS])
     }
 }
 
 impl RecentBytes {
-    fn counters(key: u64) -> [usize; 2] {
-        [key as usize % COUNTERS, COUNTERS + (key >> 32) as usize % COUNTERS]
+    fn counters(key: u64) -> [usize; ROWS] {
+        std::array::from_fn(|row| row * COUNTERS + (key >> (16 * row)) as usize % COUNTERS)
     }
 
     fn get(&self, key: u64) -> u64 {
-        let [first, second] = Self::counters(key);
-        self.0[first].min(self.0[second])
+        Self::counters(key).into_iter().map(|counter| self.0[counter]).fold(u64::MAX, u64::min)
     }
 
     fn update(&mut self, keys: impl IntoIterator<Item = u64>, change: impl Fn(u64) -> u64) {

@@ -267,7 +267,7 @@ fn messages_get_through_a_flood_that_uses_up_one_address_after_another() {
 
 #[test]
 fn usual_traffic_gets_through_during_and_after_floods_from_300_addresses() {
-    for_seeds(1, |rng| {
+    for_seeds_including(&[1_117_867_157], 1, |rng| {
         for (flood, bytes_max) in
             [(ReturningKeys, 30_000_000), (AllInboxes, 30_000_000), (ReturningKeys, 100_000_000)]
         {
@@ -289,7 +289,7 @@ fn usual_traffic_gets_through_during_and_after_floods_from_300_addresses() {
 
 #[test]
 fn usual_traffic_gets_through_an_hour_after_300_addresses_have_taken_turns() {
-    for_seeds(1, |rng| {
+    for_seeds_including(&[4_045_513_592], 1, |rng| {
         for flood in [ReturningKeys, FreshKeys, AllInboxes] {
             let mut relay = Relay::large(Path::Addresses, 30_000_000, rng);
             relay.known.extend(RETURNING_KEYS.map(|key| hash((key, false))));
@@ -380,7 +380,7 @@ fn bystanders_are_not_charged_for_a_flood_from_300_addresses() {
         recent.update([hash(address)], |used| used + EVENT_BYTES);
     }
     let charged = (1_000..11_000_u64).filter(|sender| recent.get(hash(sender)) > 0).count();
-    assert!(charged <= 5, "{charged} of 10,000");
+    assert_eq!(charged, 0);
 }
 
 #[test]
