@@ -74,6 +74,20 @@ struct Histories {
     added: u64,
 }
 
+/// Gift wraps are backdated by up to two days (NIP-59), so a request to vanish also covers new ones.
+const RECIPIENT_VANISHED: &str =
+    "the recipient has vanished, and this gift wrap is not newer than their request";
+
+/// Rewords the outcome of a gift wrap, which a request to vanish covers because of its recipient.
+pub(crate) fn with_true_reason(outcome: &Outcome, kind: Kind) -> Outcome {
+    match outcome {
+        Outcome::Vanished if kind == Kind::GIFT_WRAP => {
+            Outcome::Blocked(Reason::blocked(RECIPIENT_VANISHED))
+        }
+        outcome => outcome.clone(),
+    }
+}
+
 impl Conn {
     /// Logs and remembers the rejection of a client's event.
     pub(crate) fn on_rejected(&self, claims: EventClaims, reason: &Reason) {
@@ -96,7 +110,7 @@ impl RejectedEvents {
             let reason = match outcome {
                 Outcome::Stored | Outcome::Duplicate => continue,
                 Outcome::ShadowBlocked => SHADOW_BLOCKED,
-                _ => match outcome.clone().to_ok() {
+                _ => match with_true_reason(outcome, event.kind()).to_ok() {
                     // After an error, the mirror fetches the event again.
                     Err(reason) if reason.prefix != Prefix::Error => reason,
                     _ => continue,

@@ -6,13 +6,14 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use zeolite_plugin::PluginSource;
 use zeolite_policy::{Policy, client_group};
-use zeolite_proto::{EventId, EventRef, Kind, Outcome, PubKey, Reason, RelayMsg, Timestamp};
+use zeolite_proto::{EventId, EventRef, Outcome, PubKey, Reason, RelayMsg, Timestamp};
 use zeolite_websocket::push_text;
 
 use super::checks::recheck::PolicyVersion;
 use super::stages::queue::InFlight;
 use super::stages::replicate::HeldResponse;
 use super::throttle::loads::LoadSource;
+use crate::conn::rejected_events::with_true_reason;
 use crate::conn::rejected_events::{EventClaims, SHADOW_BLOCKED};
 use crate::conn::send_buffer::Flush;
 use crate::conn::{Conn, ConnId, SignatureStreak};
@@ -415,10 +416,6 @@ impl Origin {
     }
 }
 
-/// Gift wraps are backdated by up to two days (NIP-59), so a request to vanish also covers new ones.
-const RECIPIENT_VANISHED: &str =
-    "the recipient has vanished, and this gift wrap is not newer than their request";
-
 pub(crate) struct Response {
     pub(crate) origin: Origin,
     pub(crate) outcome: Outcome,
@@ -464,10 +461,7 @@ impl Response {
                 Outcome::Blocked(Reason::blocked(UNKNOWN_URL))
             }
             Outcome::Duplicate if is_hidden => Outcome::Stored,
-            Outcome::Vanished if origin.receipt.kind == Kind::GIFT_WRAP => {
-                Outcome::Blocked(Reason::blocked(RECIPIENT_VANISHED))
-            }
-            outcome => outcome.clone(),
+            outcome => with_true_reason(outcome, origin.receipt.kind),
         };
         let log = |reason: &_| {
             conn.on_rejected(
@@ -499,7 +493,7 @@ mod tests {
         Origin {
             id: EventId([0; 32]),
             author: PubKey([0; 32]),
-            receipt: EventArrival { kind: Kind::DELETION, at: None },
+            receipt: EventArrival { kind: zeolite_proto::Kind::DELETION, at: None },
             source: Source::Mirror(batch, 0),
             policy_version: None,
             removals: None,
