@@ -140,7 +140,7 @@ simulate-life LIVES="2000":
 replay-life +SEEDS:
     cargo build && cargo run -p zeolite-testkit --example lives -- target/debug/zeolite-relay --seeds {{SEEDS}}
 
-# Simulate power cuts and failing disks, with ten power cuts per seed
+# Simulate power cuts and failing disks
 [private]
 power-cuts SEEDS="1000":
     TEST_DEPTH=100 ZEOLITE_SEEDS={{SEEDS}} cargo test -p zeolite-store --test disk

@@ -39,6 +39,8 @@ pub enum OpenError {
     /// An entry of the `meta` table is missing or has the wrong length.
     #[error("the store's meta entry {0} is damaged")]
     DamagedMeta(&'static str),
+    #[error(transparent)]
+    Journal(#[from] JournalDamage),
     #[error("{path}: {source}", path = path.display())]
     Io { path: PathBuf, source: io::Error },
     /// The OS could not provide a random hash key for a new store.
@@ -106,7 +108,7 @@ impl OpenError {
     pub fn is_damage(&self) -> bool {
         use heed::MdbError::{Corrupted, Invalid, PageNotFound, VersionMismatch};
         match self {
-            Self::Truncated { .. } | Self::DamagedMeta(_) => true,
+            Self::Truncated { .. } | Self::DamagedMeta(_) | Self::Journal(_) => true,
             Self::Lmdb(error) | Self::Read(ReadError::Lmdb(error)) => matches!(
                 error,
                 heed::Error::Mdb(Corrupted | Invalid | PageNotFound | VersionMismatch)
@@ -158,6 +160,26 @@ pub enum Damage {
     /// The record does not match its CRC-32.
     #[error("its checksum is wrong")]
     Checksum,
+}
+
+/// Why the journal of a store that was not stopped cleanly cannot be replayed in full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum JournalDamage {
+    #[error(
+        "data.journal is missing, and may hold the last second's events; put it back if you can"
+    )]
+    Missing,
+    #[error(
+        "data.journal is corrupt or belongs to another data.mdb, so the last second's events may be \
+         missing"
+    )]
+    Foreign,
+    #[error("data.journal is truncated, so the last second's events may be missing")]
+    Truncated,
+    /// The events after this seq are unreadable.
+    #[error("data.journal is corrupt after event {0}, so acknowledged events are missing")]
+    Gap(Seq),
 }
 
 /// Why events were not admitted.

@@ -40,12 +40,13 @@
 //! Most applications should use `zeolite-db`, which adds a writer thread, signature verification
 //! and live feeds. The on-disk format is specified in `docs/internals/store-format.md`.
 
-// From the bottom up: `tables` (LMDB), `memtable`, `snapshot` (a view of both), `scan` and
+// From the bottom up: `tables` (LMDB), `journal`, `memtable`, `snapshot` (a view of them), `scan` and
 // `reconcile` (reads), `write` (admit and commit), `writer` (drives them), `maintenance`.
 mod accumulators;
 mod archive;
 mod deletion;
 mod error;
+mod journal;
 pub mod limits;
 mod maintenance;
 mod memtable;
@@ -74,7 +75,10 @@ pub use self::archive::{
     ARCHIVING_FILE, ArchiveCause, ArchivePart, ArchiveWalk, VersionKeeper, is_archiving,
 };
 pub use self::deletion::{Tombstone, removes};
-pub use self::error::{CommitError, Damage, OpenError, ReadError, WriteError, WriterError};
+pub use self::error::{
+    CommitError, Damage, JournalDamage, OpenError, ReadError, WriteError, WriterError,
+};
+pub use self::journal::JOURNAL_FILE;
 pub use self::maintenance::access::{access_note_of, private_kinds_of};
 pub use self::maintenance::check::pages::{DamagedPage, check_pages};
 pub use self::maintenance::check::pages_and_entries::{StoreCheck, check_store};
@@ -115,7 +119,9 @@ pub use self::writer::{WriteObserver, Writer};
 use self::deletion::OwnUrls;
 use self::error::CorruptionCounter;
 use self::memtable::MemtableCell;
-use self::memtable::recovery::{Indexing, memtable_without_index, rebuild_memtable};
+use self::memtable::recovery::{
+    Indexing, memtable_without_index, read_with_journal, rebuild_memtable,
+};
 use self::tables::Tables;
 use self::tables::env::{Env, WriterLock, open_readable, open_writable};
 use self::tables::keys::KeyBuilder;
@@ -163,7 +169,8 @@ pub struct Store(Arc<Inner>);
 
 /// Opens a store for writing, creating it if necessary. Only one process can write at a time, but
 /// others may [read](Store::open_read_only) concurrently. An older format is converted, with a
-/// logged warning. If the disk or the map is too small for that, the store is left unchanged.
+/// logged warning. If the disk or the map is too small for that, the store is left unchanged. The
+/// journal of a relay that was killed is replayed.
 pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Committer), OpenError> {
     options.private_kinds.sort_unstable();
     options.private_kinds.dedup();
@@ -195,7 +202,8 @@ pub fn open(dir: &Path, mut options: Options) -> Result<(Store, Admitter, Commit
         Store::assemble(dir, (env, tables, map), options, signed_through, Indexing::ForWriter)?;
     let mut admitter = Admitter::new(&store, Arc::clone(&lock));
     let mut committer = Committer::new(&store, lock, &meta)?;
-    // A corrupt store, or one on a full disk, must still open.
+    // A corrupt store, or one on a full disk, must still open. A later commit retries the fold.
+    let _is_logged = committer.close_journal();
     if let Err(error) = write::stored_requests::apply(&store, &mut admitter, &mut committer) {
         tracing::error!(%error, "cannot apply the stored requests to vanish; restart to try again");
     }
@@ -239,14 +247,15 @@ impl Store {
         signed_through: SignedThrough,
         indexing: Indexing,
     ) -> Result<(Self, Meta), OpenError> {
-        let txn = TreeTxn::begin(&env, &tables, &map)?;
+        let (txn, journaled) = read_with_journal(dir, (&env, &tables, &map))?;
         let meta = Meta::read(&tables, &txn)?;
         let keys = KeyBuilder::new(meta.hash_key, tables.format);
         let is_read_only = indexing != Indexing::ForWriter;
-        let memtable = match indexing {
-            Indexing::ForWriter => rebuild_memtable(&tables, &txn, &keys, Some(&options), &meta)?,
-            Indexing::ForReader => rebuild_memtable(&tables, &txn, &keys, None, &meta)?,
-            Indexing::Nothing => memtable_without_index(&tables, &txn, &meta)?,
+        let memtable = if indexing == Indexing::Nothing {
+            memtable_without_index(&tables, &txn, &meta, journaled)?
+        } else {
+            let options = (!is_read_only).then_some(&options);
+            rebuild_memtable(&tables, &txn, &keys, options, &meta, journaled)?
         };
         drop(txn);
         let inner = Inner {
@@ -285,12 +294,13 @@ impl Store {
         if !inner.is_read_only {
             return Ok(());
         }
-        let txn = inner.read_txn()?;
+        let (txn, journaled) =
+            read_with_journal(&inner.dir, (&inner.env, &inner.tables, &inner.map))?;
         let meta = Meta::read(&inner.tables, &txn)?;
         if inner.tables.rows.is_some() && meta.last_seq == inner.memtable.load().last_seq {
             return Ok(());
         }
-        let memtable = rebuild_memtable(&inner.tables, &txn, &inner.keys, None, &meta)?;
+        let memtable = rebuild_memtable(&inner.tables, &txn, &inner.keys, None, &meta, journaled)?;
         inner.memtable.update(|current| *current = memtable);
         Ok(())
     }

@@ -422,6 +422,22 @@ pub(crate) const STALE_READS_MAX: u64 = READ_BATCH_EVENTS as u64;
 /// Entries between progress reports while rebuilding the `sums` table: about half a second.
 pub(crate) const REBUILD_PROGRESS_EVENTS: u64 = 1_000_000;
 
+/// The largest group of batches that goes to the journal. A larger one shares LMDB's second flush among
+/// enough events, and would only be written twice.
+pub(crate) const JOURNAL_EVENTS_MAX: usize = 64;
+pub(crate) const JOURNAL_RECORD_BYTES_MAX: usize = 128 << 10;
+
+/// The most versions that one lap of the journal replaces. Each can make the fold copy several pages.
+pub(crate) const JOURNAL_REPLACED_MAX: usize = 128;
+
+/// How much a fold can add to the data file. A record may leave half of its page empty, and a removal
+/// copies a leaf and a branch page in each of `log` and `sums`.
+pub(crate) const JOURNAL_FOLD_BYTES_MAX: usize =
+    2 * crate::journal::FILE_BYTES + JOURNAL_REPLACED_MAX * 4 * PAGE_BYTES;
+
+/// How long the journal stays closed after an IO error.
+pub(crate) const JOURNAL_RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Minimum interval between write retries after a failed commit. It is just under a second, so that
 /// each of the relay's once-a-second admitter calls retries.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(900);

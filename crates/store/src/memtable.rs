@@ -2,10 +2,10 @@
 //! The public API and the settings call it the *head*.
 //!
 //! ```text
-//!              indexed_through              durable          last admitted
-//!  seq  1 ────────────┼────────────────────────┼──────────────────┼──▶
-//!       runs on disk,  │  runs in memtable,     │ runs and events   │
-//!       log            │  log                   │ in memtable       │
+//!              indexed_through          end of the log        durable     last admitted
+//!  seq  1 ────────────┼──────────────────────┼───────────────────┼─────────────┼──▶
+//!       runs on disk, │  runs in memtable,   │ runs and events in memtable,    │
+//!       log           │  log                 │ journal           │             │
 //! ```
 //!
 //! A [`Memtable`] is immutable. The admitter and committer publish new ones through [`MemtableCell`].
@@ -16,6 +16,7 @@
 //! in both are deduplicated.
 
 pub(crate) mod batch;
+pub(crate) mod journaled;
 mod prefix_table;
 pub(crate) mod recovery;
 pub(crate) mod run;
@@ -27,6 +28,7 @@ use parking_lot::Mutex;
 use zeolite_proto::{EventRef, Seq};
 
 use self::batch::Batch;
+use self::journaled::Journaled;
 use self::run::Run;
 use crate::accumulators::Accumulators;
 use crate::accumulators::change::Change;
@@ -44,7 +46,8 @@ pub(crate) struct Memtable {
     pub(crate) runs: Vec<Arc<Run>>,
     /// The number of oldest runs that are frozen because they are being flushed to disk.
     pub(crate) flushing_runs: usize,
-    /// Batches that are not in LMDB's log yet, oldest first.
+    pub(crate) journaled: Arc<Journaled>,
+    /// Batches that are not durable yet, oldest first.
     pub(crate) uncommitted: Vec<Arc<Batch>>,
     /// Requests to vanish whose events have yet to be removed, sorted by author. Those events are
     /// already hidden.
@@ -73,16 +76,16 @@ pub(crate) struct Rollback {
 /// The result of looking up an event in the memtable.
 pub(crate) enum MemtableLookup<'a> {
     Removed,
-    /// The event is admitted, but not yet committed.
+    /// The event is admitted, but not in LMDB's log yet.
     Event(EventRef<'a>),
     /// If the event exists, it is in LMDB's log.
     Unknown,
 }
 
 impl Memtable {
-    /// Whether a batch that is not committed yet removes this event.
+    /// Whether this event has a removal that is not in LMDB yet.
     pub(crate) fn removes(&self, seq: Seq) -> bool {
-        self.uncommitted.iter().any(|batch| batch.removes(seq))
+        self.uncommitted.iter().any(|batch| batch.removes(seq)) || self.journaled.replaces(seq)
     }
 
     pub(crate) fn find(&self, seq: Seq) -> MemtableLookup<'_> {
@@ -90,7 +93,8 @@ impl Memtable {
             return MemtableLookup::Removed;
         }
         let at = self.uncommitted.partition_point(|batch| batch.last_seq < seq);
-        match self.uncommitted.get(at).and_then(|batch| batch.event(seq)) {
+        let uncommitted = self.uncommitted.get(at).and_then(|batch| batch.event(seq));
+        match uncommitted.or_else(|| self.journaled.find(seq)) {
             Some(event) => MemtableLookup::Event(event.view()),
             None => MemtableLookup::Unknown,
         }

@@ -49,6 +49,18 @@ pub struct Snapshot<'s> {
 
 impl<'s> Snapshot<'s> {
     pub(crate) fn take(inner: &'s Inner) -> Result<Self, ReadError> {
+        let mut snapshot = Self::pair(inner)?;
+        // Once another process has folded the journal's events, it may also remove them.
+        if inner.is_read_only
+            && !snapshot.memtable.journaled.is_empty()
+            && snapshot.journaled()?.is_none()
+        {
+            Arc::make_mut(&mut snapshot.memtable).journaled = Arc::default();
+        }
+        Ok(snapshot)
+    }
+
+    fn pair(inner: &'s Inner) -> Result<Self, ReadError> {
         loop {
             let memtable = inner.memtable.load();
             let txn = inner.read_txn()?;

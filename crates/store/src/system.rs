@@ -171,6 +171,25 @@ pub(crate) fn read_at(mut file: &File, bytes: &mut [u8], offset: u64) -> io::Res
     file.read_exact(bytes)
 }
 
+/// Writes `bytes` at this offset of a file.
+#[cfg(unix)]
+pub(crate) fn write_at(file: &File, bytes: &[u8], offset: usize) -> io::Result<()> {
+    std::os::unix::fs::FileExt::write_all_at(file, bytes, offset as u64)
+}
+
+#[cfg(not(unix))]
+pub(crate) fn write_at(mut file: &File, bytes: &[u8], offset: usize) -> io::Result<()> {
+    use std::io::{Seek, SeekFrom, Write};
+
+    file.seek(SeekFrom::Start(offset as u64))?;
+    file.write_all(bytes)
+}
+
+/// Makes the changes to a directory's entries durable.
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
 /// Asks the kernel to read these parts of the memory map in the background. A writable store
 /// disables kernel read-ahead, and would otherwise fault in one page at a time.
 pub(crate) fn prefetch<'a>(parts: impl IntoIterator<Item = &'a [u8]>) {

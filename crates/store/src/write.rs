@@ -19,8 +19,9 @@
 //! LMDB is copy-on-write: a commit copies every page that it changes, along with that page's
 //! ancestors. Committing one small event therefore takes two fsyncs and writes six 4 KiB pages: the
 //! last leaf of `log` and its branch page, `meta` for `last_seq`, LMDB's table list and free list,
-//! and finally LMDB's own meta page. Writing less would require a separate write-ahead log in front
-//! of LMDB.
+//! and finally LMDB's own meta page. The relay therefore commits a few new or replacing events to the
+//! [journal](crate::journal) instead, with one fsync and one page. The next LMDB transaction *folds*
+//! them into the log, before its own batches.
 //!
 //! Events that arrive together share these page writes. Index keys and NIP-77 accumulators stay in
 //! the memtable until it is flushed, and a duplicate writes nothing. Once its stale entries are
@@ -67,6 +68,7 @@ pub(crate) mod failure;
 pub(crate) mod free_space;
 pub(crate) mod group_commit;
 pub(crate) mod inexact_expirations;
+mod journal;
 mod merge;
 mod purge;
 pub(crate) mod reindex;

@@ -7,7 +7,7 @@
 //!
 //! | in the archive | contents |
 //! |---|---|
-//! | `store/` | the directory of a relay that was killed, so its newest events are not in the index on disk |
+//! | `store/` | the directory of a relay that was killed, so its newest events are not in the index on disk, and the last is in its journal |
 //! | `copies/`, `restored/` | if the release has `restore`: a scheduled backup of that store, and a store restored from it |
 //! | `sent.ndjson` | all events that the relay was given |
 //! | `exported.ndjson`, `archived.ndjson` | what the release itself exports from that store |
@@ -100,9 +100,11 @@ fn main() -> Result<(), Box<dyn Error>> {
         admin("createrole mod Moderator");
         admin(&format!("assignrole {PUBLIC} mod"));
     }
-    // Once this note is committed, so are all of the relay's earlier writes.
-    last.push(factory.note(0, TIME, "the last one"));
-    relay.client().publish(&last[last.len() - 1]);
+    // Once the first note is committed, so are all of the relay's earlier writes. It opens the journal.
+    for text in ["the last but one", "the last one"] {
+        last.push(factory.note(0, TIME, text));
+        relay.client().publish(&last[last.len() - 1]);
+    }
     drop(relay);
 
     dir.write_lines("sent.ndjson", &[first, second, last].concat());
@@ -135,8 +137,10 @@ fn invite(dir: &TestDir, factory: &mut Factory) {
 
 /// Syncs in both modes with a relay that has some of the store's events, so that none are added.
 fn save_sync_state(dir: &TestDir, mirror: &str) {
-    dir.ok("import sent.ndjson --db upstream");
-    let upstream = dir.serve("upstream");
+    // A sync with `--private` fails unless the upstream serves those kinds.
+    let store = "upstream --set auth.private_kinds=[]";
+    dir.ok(&format!("import sent.ndjson --db {store}"));
+    let upstream = dir.serve(store);
     for flags in ["--mode req", "--mode negentropy --dir both --private"] {
         let line = format!("--from {} --db store --once {flags}", upstream.url);
         let output = CommandOutput::of(&mut dir.command_of(mirror, &line));

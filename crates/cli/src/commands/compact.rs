@@ -5,7 +5,7 @@ use zeolite_proto::Timestamp;
 use zeolite_relay::cli::data_dir::{FilesCopy, advise, remember_access_in_copy};
 use zeolite_relay::cli::restore::check_members;
 use zeolite_relay::config::Config;
-use zeolite_store::{CopySource, FORMAT_VERSION, format_of};
+use zeolite_store::{CopySource, FORMAT_VERSION, JOURNAL_FILE, format_of};
 
 use super::backup::{READ_ERROR, copy, without_source};
 use super::repair::data_file_bytes;
@@ -59,7 +59,7 @@ fn compact_in_place(config: &Config) -> anyhow::Result<Exit> {
     })?;
     terminal::say(format_args!("compacted from {} to {bytes} bytes", data_file_bytes(config)));
     // The events and their `Seq` numbers are the same, so the search index stays valid.
-    in_place::commit(swap, "compact", &["lock.mdb"], config)?;
+    in_place::commit(swap, "compact", &["lock.mdb", JOURNAL_FILE], config)?;
     if let Err(error) = check_members(&config.db) {
         terminal::print_error(format_args!("{error}; repair that in {}", config.db.display()));
         return Ok(Exit::Findings);

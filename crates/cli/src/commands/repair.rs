@@ -192,8 +192,8 @@ fn summarize(report: Option<&RepairReport>) -> bool {
     }
     if report.events.lost.is_none() {
         terminal::say(
-            "the store's metadata pages are damaged, so it is unknown how much was lost, \
-             and recently deleted events may be back",
+            "the store's metadata pages or its journal are damaged, so it is unknown how much was \
+             lost, and recently deleted events may be back",
         );
     }
     if report.maybe_removed > 0 {

@@ -94,7 +94,7 @@ fn assert_indexed(dir: &TestDir) {
     }
 }
 
-fn stat_value(stats: &CommandOutput, name: &str) -> usize {
+pub(crate) fn stat_value(stats: &CommandOutput, name: &str) -> usize {
     let mut values =
         stats.stdout.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     values.next().expect("stats has it").parse().expect("a number")
@@ -325,7 +325,8 @@ fn kill_migration(dir: &TestDir, after: Duration) -> u32 {
 fn migration_killed_at_any_point_loses_nothing() {
     for_seeds(1, |rng| {
         let mut left = BTreeSet::new();
-        for format in 1..FORMAT_VERSION {
+        // Later formats are converted in a single commit.
+        for format in 1..=8 {
             let mut dir = released_store(format);
             // Adapt to the machine's speed: double the delay until the migration finishes first.
             let mut delay_us = 200;

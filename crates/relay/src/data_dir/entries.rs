@@ -2,7 +2,7 @@
 
 use std::ffi::OsStr;
 
-use zeolite_store::{ARCHIVING_FILE, DATA_FILE};
+use zeolite_store::{ARCHIVING_FILE, DATA_FILE, JOURNAL_FILE};
 
 use super::restore::origin;
 use super::{
@@ -25,7 +25,7 @@ pub(super) enum Class {
     Data,
     /// Positions in the data file's log. Read before the events are copied, so none points past them.
     Positions,
-    /// Only valid for one data file or its running processes, and rebuilt when missing.
+    /// Only valid for one data file or its running processes, so a copy does without it.
     Derived,
     /// Decisions that a relay has made about its store. They prove that the store existed.
     Decisions,
@@ -42,10 +42,12 @@ pub(super) enum Class {
 }
 
 /// A trailing `*` matches any suffix. A test compares this with `docs/internals/store-format.md`.
-const ENTRIES: [(&str, Class); 35] = [
+const ENTRIES: [(&str, Class); 36] = [
     (DATA_FILE, Class::Data),
     (MIRRORS_DIR, Class::Positions),
     (CONSUMERS_DIR, Class::Positions),
+    // A copy of the data file already has the journal's events.
+    (JOURNAL_FILE, Class::Derived),
     ("lock.mdb", Class::Derived),
     (crash_marker::FILE, Class::Derived),
     ("search", Class::Derived),

@@ -30,7 +30,7 @@ use crate::write::tombstone_filter::TombstoneFilter;
 /// The result of [`Store::check`].
 #[derive(Debug, Default)]
 pub struct CheckReport {
-    /// Events in the log.
+    /// Events in the log and the journal.
     pub events: u64,
     pub index_entries: u64,
     pub timeline_entries: u64,
@@ -169,6 +169,7 @@ impl Store {
         {
             check.add(Problem::WrongBytes { kept, found });
         }
+        check.check_journal()?;
         check.check_runs(&expected)?;
         check.check_archive()?;
         for table in tables.all() {
@@ -187,6 +188,18 @@ impl Check<'_, '_> {
             (self.watch)(CheckStep::Found(&problem));
             self.report.problems.push(problem);
         }
+    }
+
+    fn check_journal(&mut self) -> Result<(), ReadError> {
+        let Some(journaled) = self.snapshot.journaled()? else { return Ok(()) };
+        for (seq, event) in journaled.events() {
+            self.report.events += 1;
+            if let Err(error) = event.view().check() {
+                self.add(Problem::Damaged { seq: *seq, source: error.into() });
+            }
+        }
+        self.report.events = self.report.events.saturating_sub(journaled.replaced.len() as u64);
+        Ok(())
     }
 
     /// Passes each well-formed entry of a table to `visit`. Returns the number of all entries.

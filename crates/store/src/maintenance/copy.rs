@@ -1,8 +1,8 @@
 //! Online backups: `backup` copies every page, and `compact` omits the free ones.
 //!
-//! Both fsync the copy before they return.
+//! Both fold the journal into the copy, which is then complete by itself, and fsync it.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -10,13 +10,26 @@ use heed::CompactionOption;
 
 use super::copy_read_ahead::copy_to_file;
 use super::repair::RepairSource;
+use super::salvage::Source;
 use crate::Store;
+use crate::accumulators::table::SumsTable;
 use crate::error::OpenError;
-use crate::system::{create_private_dir, free_on_disk, inherit_owner, private_file};
+use crate::journal::{Image, JOURNAL_FILE};
+use crate::memtable::journaled::Journaled;
+use crate::options::Options;
+use crate::system::{create_private_dir, free_on_disk, inherit_owner, private_file, sync_dir};
+use crate::tables::data_file::DataFile;
 use crate::tables::env::{
-    DATA_FILE, Env, WriterLock, existing_tables, file_bytes, open_env_to_scan, page_bytes,
+    DATA_FILE, Env, WriterLock, existing_tables, file_bytes, open_copy, open_env_to_scan,
+    page_bytes,
 };
+use crate::tables::keys::KeyBuilder;
 use crate::tables::map::data_file;
+use crate::tables::meta::{JOURNAL, LAST_SEQ, Meta, private_kinds, put_seq};
+use crate::tables::stored_bytes::StoredBytes;
+
+/// Address space for a fold into a copy, which may have no free pages.
+const COPY_MAP_MARGIN_BYTES: usize = 64 << 20;
 
 /// Why a store could not be copied. The incomplete copy is deleted.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +40,9 @@ pub enum CopyError {
     Io { path: PathBuf, source: io::Error },
     #[error("lmdb: {0}")]
     Lmdb(#[from] heed::Error),
+    /// The journal is unreadable, or could not be added to the copy.
+    #[error(transparent)]
+    Journal(#[from] OpenError),
 }
 
 impl Store {
@@ -101,11 +117,14 @@ fn copy(env: &Env, dir: &Path, option: CompactionOption) -> Result<u64, CopyErro
         return Err(CopyError::NotEmpty(dir.into()));
     }
     check_free_space(env, dir, option).map_err(at(dir))?;
+    // Read the journal first. If it is folded meanwhile, the copy has its events anyway.
+    let journal = read_journal(env)?;
     let path = dir.join(DATA_FILE);
     let file = private_file().create_new(true).open(&path).map_err(at(&path))?;
     inherit_owner(&path);
     let copied = copy_to_file(env, &file, option).map_err(CopyError::from);
-    if let Err(error) = copied.and_then(|()| file.sync_all().map_err(at(&path))) {
+    let folded = copied.and_then(|()| journal.map_or(Ok(()), |it| Ok(fold_into(dir, &it)?)));
+    if let Err(error) = folded.and_then(|()| file.sync_all().map_err(at(&path))) {
         // Check before deleting the partial copy, which frees the space again.
         let is_disk_full = free_on_disk(dir) == Some(0);
         fs::remove_file(&path).map_err(at(&path))?;
@@ -115,8 +134,42 @@ fn copy(env: &Env, dir: &Path, option: CompactionOption) -> Result<u64, CopyErro
             error
         });
     }
-    File::open(dir).and_then(|dir| dir.sync_all()).map_err(at(dir))?;
+    sync_dir(dir).map_err(at(dir))?;
     Ok(file.metadata().map_err(at(&path))?.len())
+}
+
+/// Fails if the store needs a journal that is missing or corrupt. `None` on systems that write none.
+fn read_journal(env: &Env) -> Result<Option<Image>, OpenError> {
+    let dir = env.path();
+    let io = |source| OpenError::Io { path: dir.join(JOURNAL_FILE), source };
+    // The transaction stops a writer from overwriting the pages of `meta`.
+    let _txn = env.read_txn()?;
+    if data_file(env)?.is_none() {
+        return Ok(None);
+    }
+    match Source::open(dir).map_err(io)?.journal.damage {
+        Some(damage) => Err(damage.into()),
+        None => Image::read(dir).map(Some).map_err(io),
+    }
+}
+
+/// Applies the journal to the copy in `dir`, whose first writer then recounts its size totals.
+fn fold_into(dir: &Path, journal: &Image) -> Result<(), OpenError> {
+    // Avoid LMDB where possible, since the store may be corrupt.
+    let file = DataFile::open(dir).map_err(|source| OpenError::Io { path: dir.into(), source })?;
+    let Some(position) = Source::without_journal(file).journal_position() else { return Ok(()) };
+    let (env, tables) = open_copy(dir, COPY_MAP_MARGIN_BYTES)?;
+    let mut txn = env.write_txn()?;
+    let journaled = Journaled::default().with(&journal.tail(position).changes, &tables, &txn)?;
+    let Meta { hash_key, indexed_through, last_seq, .. } = Meta::read(&tables, &txn)?;
+    let options = Options { private_kinds: private_kinds(&tables, &txn)?, ..Options::default() };
+    let sum_changes = journaled.sum_removals(&tables, &txn, &options, indexed_through)?;
+    journaled.fold(&tables, &mut txn, &options, &mut StoredBytes::default())?;
+    let keys = KeyBuilder::new(hash_key, tables.format);
+    SumsTable::new(&tables, &mut txn, &keys, &options, indexed_through).change(&sum_changes)?;
+    put_seq(&tables, &mut txn, LAST_SEQ, journaled.last_seq().unwrap_or(last_seq))?;
+    tables.meta.delete(&mut txn, JOURNAL.as_bytes())?;
+    Ok(txn.commit()?)
 }
 
 /// Fails early if the copy won't fit, instead of filling a disk that a relay may be using.

@@ -3,7 +3,7 @@
 //! | step | what | how |
 //! |---|---|---|
 //! | 1 | the hash key, tombstones and the archive | copied row by row |
-//! | 2 | events in the intact part of the log | stored unconditionally, under their old seqs |
+//! | 2 | events in the intact part of the log and the journal | stored unconditionally, under their old seqs |
 //! | 3 | events that a search of all pages finds | admitted like new ones, since they may be outdated |
 //!
 //! Step 3 skips a record if `removed` or the free list shows that its event had been removed. The
@@ -25,7 +25,7 @@ use crate::deletion::Tombstone;
 use crate::error::{OpenError, ReadError, WriterError};
 use crate::limits::{MAP_BYTES_DEFAULT, REPAIR_BATCH_BYTES};
 use crate::options::{Durability, Options};
-use crate::tables::data_file::{DATA_FILE, DataFile};
+use crate::tables::data_file::DATA_FILE;
 use crate::tables::env::WriterLock;
 use crate::tables::epochs::EPOCHS;
 use crate::tables::keys::FIVE_BYTES_MAX;
@@ -91,13 +91,16 @@ impl RepairSource {
     pub(super) fn open_unlocked(dir: &Path) -> Result<Self, RepairError> {
         crate::tables::foreign::reject(dir)?;
         let io = |source| RepairError::Io { path: dir.join(DATA_FILE), source };
-        let source = Source::new(DataFile::open(dir).map_err(io)?);
+        let source = Source::open(dir).map_err(io)?;
         Ok(Self { dir: dir.into(), source, _lock: None })
     }
 
     /// The number of events that the store held, or `None` if the count is unreadable.
     pub fn events(&self) -> Option<u64> {
-        self.source.rows_of(&["log"])
+        let journal = &self.source.journal;
+        let in_log = self.source.rows_of(&["log"]).filter(|_| journal.damage.is_none())?;
+        let added = journal.changes.events.len() as u64;
+        Some(in_log.saturating_add(added).saturating_sub(journal.changes.replaced.len() as u64))
     }
 
     /// Builds a new store in `dir`, and syncs it to disk. Pass the `options` that it will be opened
@@ -150,16 +153,16 @@ impl RepairSource {
             raise_last_seq(&store, last_seq)?;
         }
 
-        let count = |kept: u64, tables: &[&str]| RepairCount {
+        let count = |kept: u64, held: Option<u64>| RepairCount {
             kept,
-            lost: source.rows_of(tables).map(|rows| rows.saturating_sub(kept)),
+            lost: held.map(|held| held.saturating_sub(kept)),
         };
         Ok(RepairReport {
-            events: count(events + found.stored, &["log"]),
-            archived: count(copied.archived, &["archive"]),
+            events: count(events + found.stored, self.events()),
+            archived: count(copied.archived, source.rows_of(&["archive"])),
             tombstones: count(
                 count_tombstones(&store)?,
-                &["deleted", "deleted_address", "vanished"],
+                source.rows_of(&["deleted", "deleted_address", "vanished"]),
             ),
             maybe_removed: if knows_removals { 0 } else { found.stored },
             same_through,

@@ -17,6 +17,7 @@ use std::path::Path;
 use rustc_hash::FxHashSet;
 use zeolite_proto::{EventRef, Seq};
 
+use crate::journal::{self, Changes, Position, Tail};
 use crate::tables::data_file::{Catalog, DataFile, KeyRange, PageSet, WalkStep, are_consecutive};
 use crate::tables::log::Stored;
 use crate::tables::page::Node;
@@ -25,7 +26,7 @@ use crate::tables::page::Node;
 /// intact.
 pub fn salvage(dir: &Path, visit: &mut dyn FnMut(EventRef<'_>) -> bool) -> io::Result<bool> {
     crate::tables::foreign::reject(dir).map_err(|error| io::Error::other(error.to_string()))?;
-    let source = Source::new(DataFile::open(dir)?);
+    let source = Source::open(dir)?;
     let mut log = LogSalvage::new(&source);
     let mut visit = |event: EventRef<'_>| match visit(event) {
         true => ControlFlow::Continue(()),
@@ -37,23 +38,38 @@ pub fn salvage(dir: &Path, visit: &mut dyn FnMut(EventRef<'_>) -> bool) -> io::R
     Ok(log.found_all_events())
 }
 
-/// A file that may be corrupt, and its newest intact table list.
+/// A file that may be corrupt, its newest intact table list, and what the journal adds to it.
 pub(super) struct Source {
     pub(super) file: DataFile,
     pub(super) catalog: Option<Catalog>,
     /// Whether the catalog is known to belong to the last commit.
     pub(super) is_current: bool,
+    pub(super) journal: Tail,
 }
 
 impl Source {
-    pub(super) fn new(file: DataFile) -> Self {
+    pub(super) fn open(dir: &Path) -> io::Result<Self> {
+        let open = || {
+            let source = Self::without_journal(DataFile::open(dir)?);
+            let position = source.journal_position();
+            Ok((source, position))
+        };
+        let (source, journal) = journal::read(dir, open, |error| error)?;
+        Ok(Self { journal, ..source })
+    }
+
+    pub(super) fn journal_position(&self) -> Option<Position> {
+        Position::from_meta(|name| self.meta_entry(name))
+    }
+
+    pub(super) fn without_journal(file: DataFile) -> Self {
         let commits = file.commits();
         // LMDB overwrites no page that the last two commits can reach.
         let mut catalogs = commits.iter().filter_map(|commit| file.catalog(*commit).ok());
         let catalog = catalogs.find(|catalog| catalog.table("log").is_some());
         let is_current = are_consecutive(&commits)
             && catalog.as_ref().is_some_and(|catalog| catalog.commit == commits[0]);
-        Self { file, catalog, is_current }
+        Self { file, catalog, is_current, journal: Tail::default() }
     }
 }
 
@@ -72,20 +88,36 @@ impl<'s> LogSalvage<'s> {
 
     /// Whether the tree traversal found every event.
     pub(super) fn found_all_events(&self) -> bool {
-        self.lost.is_empty()
+        self.lost.is_empty() && self.source.journal.damage.is_none()
     }
 
     /// The highest seq whose event the tree traversal may have missed.
     pub(super) fn missed_through(&self) -> Seq {
+        if self.source.journal.damage.is_some() {
+            return Seq(u64::MAX - 1);
+        }
         Seq(self.lost.iter().map(|lost| lost.end.saturating_sub(1)).max().unwrap_or(0))
     }
 
-    /// Visits the events in the intact part of the tree, in log order.
+    /// Visits the events in the intact part of the tree and of the journal, in log order.
     pub(super) fn walk<B>(
         &mut self,
         visit: &mut dyn FnMut(Seq, EventRef<'_>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        let Source { file, catalog, is_current } = self.source;
+        let journal = &self.source.journal;
+        let mut visit = |seq, event: EventRef<'_>| match journal.replaces(seq) {
+            true => ControlFlow::Continue(()),
+            false => visit(seq, event),
+        };
+        self.walk_tree(&mut visit)?;
+        journal.changes.events.iter().try_for_each(|(seq, event)| visit(*seq, event.view()))
+    }
+
+    fn walk_tree<B>(
+        &mut self,
+        visit: &mut dyn FnMut(Seq, EventRef<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let Source { file, catalog, is_current, .. } = self.source;
         let Some(root) = catalog.as_ref().and_then(|catalog| catalog.table("log")) else {
             self.lost.push(0..u64::MAX);
             return ControlFlow::Continue(());
@@ -127,10 +159,13 @@ impl<'s> LogSalvage<'s> {
         visit: &mut dyn FnMut(EventRef<'_>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let file = &self.source.file;
-        if self.found_all_events() {
+        self.source.journal.stranded.iter().try_for_each(|event| visit(event.view()))?;
+        if self.lost.is_empty() {
             return ControlFlow::Continue(());
         }
-        let mut found = FxHashSet::default();
+        let Changes { events, replaced } = &self.source.journal.changes;
+        let seqs = events.iter().map(|(seq, _)| seq).chain(replaced);
+        let mut found: FxHashSet<_> = seqs.map(|seq| seq.0).collect();
         for page in (0..file.pages).filter_map(|number| file.page(number)) {
             for node in DataFile::best_effort_nodes(&page) {
                 if let Some(seq) = node.seq()

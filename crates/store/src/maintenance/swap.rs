@@ -13,13 +13,13 @@
 //!
 //! The journal's lines are a header, the directory for the old store, and the files to move there.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Component, Path, PathBuf};
 
 use super::repair::{RepairError, RepairSource};
 use crate::error::OpenError;
-use crate::system::{create_private_dir, private_file};
+use crate::system::{create_private_dir, private_file, sync_dir};
 use crate::tables::env::{DATA_FILE, WriterLock};
 
 const STAGING_DIR: &str = "swap-unfinished";
@@ -190,10 +190,6 @@ fn parse(journal: &str) -> Option<(&str, Vec<&str>)> {
 /// Unlike [`Path::exists`], this is also true for a dangling symlink.
 fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
-}
-
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -95,8 +95,16 @@ impl Batch {
 
     /// True if committing it would change nothing.
     pub(crate) fn is_empty(&self) -> bool {
-        self.events.is_empty()
-            && self.removed.is_empty()
+        self.events.is_empty() && self.removed.is_empty() && self.only_adds_or_replaces()
+    }
+
+    /// True if it has nothing but new events, and the removal of the versions that they replace.
+    pub(crate) fn only_adds_or_replaces(&self) -> bool {
+        let is_discarded_version = |event: &RemovedEvent| {
+            event.cause == RemovalCause::Replaced && event.archive_as.is_none()
+        };
+        (self.removed.is_empty() || !self.events.is_empty())
+            && self.removed.iter().all(is_discarded_version)
             && self.archived.is_empty()
             && self.archive_wipes.is_empty()
             && self.tombstones.is_empty()

@@ -3,20 +3,25 @@
 //! Events after `indexed_through` may already be partly indexed on disk. Regenerating their keys is
 //! harmless, because readers deduplicate identical keys.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use heed::RoTxn;
 use zeolite_proto::{EventRef, PubKey, Seq};
 
 use super::Memtable;
+use super::journaled::Journaled;
 use super::run::Run;
 use crate::accumulators;
 use crate::deletion::Vanish;
 use crate::error::{OpenError, ReadError};
+use crate::journal::{self, JOURNAL_FILE, Position};
 use crate::limits::RECOVERY_RUN_EVENTS;
 use crate::options::Options;
 use crate::tables::Tables;
+use crate::tables::env::Env;
 use crate::tables::keys::KeyBuilder;
+use crate::tables::map::Map;
 use crate::tables::meta::Meta;
 use crate::tables::tree::TreeTxn;
 
@@ -34,21 +39,50 @@ pub(crate) fn memtable_without_index(
     tables: &Tables,
     txn: &RoTxn<'_>,
     meta: &Meta,
+    journaled: Journaled,
 ) -> Result<Memtable, ReadError> {
     let vanishing = unfinished_vanishes(tables, txn)?;
-    Ok(Memtable { last_seq: meta.last_seq, vanishing, ..Memtable::default() })
+    Ok(Memtable { vanishing, ..with_journaled(meta, journaled) })
 }
 
-/// Indexes the log's tail, logging and skipping corrupt records. A read-only store passes no
-/// `options`, and gets no NIP-77 accumulators, because it cannot track the writer's removals.
+/// Opens a transaction, and reads what the journal adds to it.
+pub(crate) fn read_with_journal<'e>(
+    dir: &Path,
+    (env, tables, map): (&'e Env, &'e Tables, &'e Map),
+) -> Result<(TreeTxn<'e>, Journaled), OpenError> {
+    let open = || {
+        let txn = TreeTxn::begin(env, tables, map)?;
+        let position = Position::read(tables, &txn)?;
+        Ok((txn, position))
+    };
+    let io = |source| OpenError::Io { path: dir.join(JOURNAL_FILE), source };
+    let (txn, tail) = journal::read(dir, open, io)?;
+    if let Some(damage) = tail.damage {
+        return Err(damage.into());
+    }
+    let journaled = Journaled::default().with(&tail.changes, tables, &txn)?;
+    Ok((txn, journaled))
+}
+
+/// A memtable that has nothing but the journal's events.
+fn with_journaled(meta: &Meta, journaled: Journaled) -> Memtable {
+    let last_seq = journaled.last_seq().unwrap_or(meta.last_seq);
+    Memtable { last_seq, journaled: Arc::new(journaled), ..Memtable::default() }
+}
+
+/// Indexes the log's tail and the journal's events, logging and skipping corrupt records. A read-only
+/// store passes no `options`, and gets no NIP-77 accumulators, because it cannot track the writer's
+/// removals.
 pub(crate) fn rebuild_memtable(
     tables: &Tables,
     txn: &TreeTxn<'_>,
     keys: &KeyBuilder,
     options: Option<&Options>,
     meta: &Meta,
+    journaled: Journaled,
 ) -> Result<Memtable, OpenError> {
-    let mut memtable = Memtable { last_seq: meta.last_seq, ..Memtable::default() };
+    let mut memtable = with_journaled(meta, journaled);
+    let journaled = Arc::clone(&memtable.journaled);
     let mut chunk = Vec::with_capacity(RECOVERY_RUN_EVENTS);
     for entry in txn.log_after(tail_start(tables, meta))? {
         let (key, value) = entry?;
@@ -67,6 +101,7 @@ pub(crate) fn rebuild_memtable(
             push_run(keys, &mut chunk, &mut memtable);
         }
     }
+    chunk.extend(journaled.events().map(|(seq, event)| (*seq, event.view())));
     push_run(keys, &mut chunk, &mut memtable);
     memtable.vanishing = unfinished_vanishes(tables, txn)?;
     if let Some(options) = options {
@@ -76,7 +111,8 @@ pub(crate) fn rebuild_memtable(
         }
         let sums =
             accumulators::table::load(tables, txn, keys, options, meta.indexed_through, tail)?;
-        memtable.sums = Arc::new(sums);
+        let replaced = journaled.sum_removals(tables, txn, options, memtable.last_seq)?;
+        memtable.sums = Arc::new(sums.changed_without_splits(&replaced));
     }
     Ok(memtable)
 }

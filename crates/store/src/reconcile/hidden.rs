@@ -70,14 +70,18 @@ impl Store {
         seqs.sort_unstable();
         seqs.dedup();
 
-        let tables = &self.0.tables;
+        let (tables, journaled) = (&self.0.tables, snapshot.journaled()?);
         let mut bytes = StoredBytes::default();
         for seq in seqs {
             let visible = snapshot.unless_damaged(snapshot.get(seq))?;
-            if visible.is_none_or(|event| event.is_expired(now))
-                && let Some(value) = tables.log.get(&snapshot.txn, &seq_key(seq))?
-            {
+            let is_freed = snapshot.memtable.journaled.replaces(seq);
+            if is_freed || visible.is_some_and(|event| !event.is_expired(now)) {
+                continue;
+            }
+            if let Some(value) = tables.log.get(&snapshot.txn, &seq_key(seq))? {
                 bytes.add(StoredBytes::of_entry(tables, seq, value, Some(exempt)));
+            } else if let Some(event) = journaled.and_then(|journaled| journaled.find(seq)) {
+                bytes.add(StoredBytes::of(event.view(), Some(exempt)));
             }
         }
         Ok(bytes.all - bytes.exempt)

@@ -8,6 +8,7 @@ use zeolite_proto::{EventRef, Filter, Seq, Timestamp};
 
 use crate::Store;
 use crate::error::{OpenError, ReadError};
+use crate::journal::JOURNAL_FILE;
 use crate::memtable::recovery::Indexing;
 use crate::options::SliceBudget;
 use crate::tables::env::{DATA_FILE, open_readable};
@@ -79,13 +80,17 @@ impl LogReader {
 
     /// Forces the log to disk, since the writer's [`Durability`](crate::Durability) may not have.
     pub fn fsync(&self) -> Result<(), OpenError> {
-        use ErrorKind::{InvalidInput, ReadOnlyFilesystem};
-        let path = self.0.dir().join(DATA_FILE);
-        match File::open(&path).and_then(|file| file.sync_data()) {
-            // A read-only file system may not implement fsync.
-            Err(error) if matches!(error.kind(), InvalidInput | ReadOnlyFilesystem) => Ok(()),
-            synced => synced.map_err(|source| OpenError::Io { path, source }),
+        use ErrorKind::{InvalidInput, NotFound, ReadOnlyFilesystem};
+        // The journal comes first: if it is gone, its events are in the data file.
+        for path in [JOURNAL_FILE, DATA_FILE].map(|name| self.0.dir().join(name)) {
+            match File::open(&path).and_then(|file| file.sync_data()) {
+                Err(error) if error.kind() == NotFound && path.ends_with(JOURNAL_FILE) => {}
+                // A read-only file system may not implement fsync.
+                Err(error) if matches!(error.kind(), InvalidInput | ReadOnlyFilesystem) => {}
+                synced => synced.map_err(|source| OpenError::Io { path, source })?,
+            }
         }
+        Ok(())
     }
 
     /// Runs [one slice](LogCursor::slice) of `cursor`, and returns how many corrupt events it skipped.

@@ -46,8 +46,11 @@ impl Snapshot<'_> {
         let is_shown =
             |seq: Seq, event: EventRef<'_>| !self.memtable.removes(seq) && !self.is_vanished(event);
         // Read pending batches from the memtable, even if they have been committed meanwhile.
-        let uncommitted = || self.memtable.uncommitted.iter().flat_map(|batch| batch.events.iter());
-        let end = uncommitted().next().map_or(through, |(first, _)| through.min(Seq(first.0 - 1)));
+        let pending = || {
+            let uncommitted = self.memtable.uncommitted.iter().flat_map(|it| it.events.iter());
+            self.memtable.journaled.events().chain(uncommitted)
+        };
+        let end = pending().next().map_or(through, |(first, _)| through.min(Seq(first.0 - 1)));
         if after < end {
             // Validate each key's page, so that a corrupt key isn't mistaken for the range's end.
             let tables = &self.inner.tables;
@@ -65,7 +68,7 @@ impl Snapshot<'_> {
                 }
             }
         }
-        for (seq, event) in uncommitted().filter(|(seq, _)| *seq > after && *seq <= through) {
+        for (seq, event) in pending().filter(|(seq, _)| *seq > after && *seq <= through) {
             if is_shown(*seq, event.view()) && !visit(*seq, event.view()) {
                 return Ok(false);
             }

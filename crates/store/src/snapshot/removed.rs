@@ -16,9 +16,10 @@ impl Snapshot<'_> {
     /// The set of removed events, including uncommitted removals.
     pub(crate) fn removed(&self) -> RemovedEvents<'_> {
         let uncommitted = self.memtable.uncommitted.iter().flat_map(|batch| batch.removed.iter());
+        let journaled = self.memtable.journaled.replaced.iter().copied();
         RemovedEvents {
             committed: Removed::new(&self.inner.tables, &self.txn),
-            others: uncommitted.map(|event| event.seq).collect(),
+            others: uncommitted.map(|event| event.seq).chain(journaled).collect(),
             excess: 0,
             stale_entry_hits: &self.inner.stale_entry_hits,
         }

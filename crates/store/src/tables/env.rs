@@ -121,7 +121,7 @@ pub(crate) fn open_writable(dir: &Path, options: &Options) -> Result<(Env, Table
     // Ignore errors here: the code below reports them, or creates what is missing.
     if let Ok(Some(..FORMAT_VERSION)) = format_in(&env)
         && let Ok((_, old)) = existing_tables(dir, env.clone())
-        && old.format < FORMAT_VERSION
+        && !meta::has_current_index(old.format)
     {
         upgrade::space_check::check(dir, &env, &old)?;
     }
@@ -197,6 +197,12 @@ pub(crate) fn open_env_without_lock_file(dir: &Path) -> Result<Env, OpenError> {
     open_read_only(dir, EnvFlags::READ_ONLY | EnvFlags::NO_LOCK)
 }
 
+/// Opens a new copy of a data file, which no other process has open, to add up to `bytes` to it.
+pub(crate) fn open_copy(dir: &Path, bytes: usize) -> Result<(Env, Tables), OpenError> {
+    let map_bytes = map_size::data_file_bytes(dir) + bytes;
+    existing_tables(dir, open_env(dir, map_bytes, EnvFlags::NO_LOCK | EnvFlags::NO_READ_AHEAD)?)
+}
+
 fn open_read_only(dir: &Path, flags: EnvFlags) -> Result<Env, OpenError> {
     let file_bytes = map_size::data_file_bytes(dir);
     if file_bytes == 0 {
@@ -256,7 +262,7 @@ fn open_env(dir: &Path, map_bytes: usize, flags: EnvFlags) -> Result<Env, OpenEr
     let tables_max = NAMES.len() + legacy_index::NAMES.len();
     options.map_size(map_bytes).max_dbs(tables_max as u32).max_readers(READERS_MAX);
     // SAFETY: the flags are those of `flags_of` or of a reader; none of them (unlike WRITE_MAP)
-    // lets safe code break LMDB's isolation. A reader passes NO_LOCK only while there is no writer.
+    // lets safe code break LMDB's isolation. NO_LOCK is only passed while there is no other writer.
     unsafe { options.flags(flags) };
     // SAFETY: the files of a store directory are changed through LMDB only; `docs/internals/store-format.md`
     // says so to operators. Writers exclude each other by the lock file, and LMDB keeps readers and

@@ -9,8 +9,10 @@
 use heed::{PutFlags, RoTxn, RwTxn};
 use zeolite_proto::{EventRef, Seq};
 
-use super::{Tables, seq_key};
+use super::stored_bytes::StoredBytes;
+use super::{Tables, removed, seq_key};
 use crate::error::{Damage, ReadError};
+use crate::options::Exempt;
 
 const CHECKSUM_BYTES: usize = 4;
 
@@ -33,6 +35,21 @@ impl Tables {
         value.clear();
         push_with_checksum(value, event.record());
         self.log.put_with_flags(txn, PutFlags::APPEND, &seq_key(seq), value)
+    }
+
+    /// Deletes an event from the log, and returns its size, or `None` if it wasn't there. Its index
+    /// entries remain until a merge or sweep drops them.
+    pub(crate) fn remove_event(
+        &self,
+        txn: &mut RwTxn<'_>,
+        seq: Seq,
+        exempt: Option<&Exempt>,
+    ) -> Result<Option<StoredBytes>, ReadError> {
+        let Some(value) = self.log.get(txn, &seq_key(seq))? else { return Ok(None) };
+        let bytes = StoredBytes::of_entry(self, seq, value, exempt);
+        self.log.delete(txn, &seq_key(seq))?;
+        removed::mark(self, txn, seq)?;
+        Ok(Some(bytes))
     }
 
     pub(crate) fn event<'t>(

@@ -8,7 +8,7 @@ use super::Tables;
 use crate::error::{OpenError, ReadError};
 
 /// The format that this version writes.
-pub const FORMAT_VERSION: u32 = 9;
+pub const FORMAT_VERSION: u32 = 10;
 
 /// The last format without checksums.
 pub(super) const FORMAT_WITHOUT_CHECKSUMS: u32 = 3;
@@ -18,6 +18,11 @@ pub(super) const FORMAT_WITHOUT_TIMES: u32 = 5;
 
 /// The last format whose index keys had no kind class or payload.
 pub(super) const FORMAT_WITHOUT_CLASSES: u32 = 8;
+
+/// Whether a store in this format has the current index, so that converting it rebuilds nothing.
+pub(super) fn has_current_index(format: u32) -> bool {
+    format > FORMAT_WITHOUT_CLASSES
+}
 
 /// The pseudo-version reported during an unfinished format conversion. Older releases also wrote it
 /// to disk while converting formats 1 to 4.
@@ -35,9 +40,11 @@ pub(crate) const EXACT_EXPIRATIONS: &str = "exact_expirations";
 pub(crate) const HASH_KEY: &str = "hash_key";
 /// The seq up to which all events are indexed on disk, 8 bytes.
 pub(crate) const INDEXED_THROUGH: &str = "indexed_through";
+/// The id of the [journal](crate::journal), 8 bytes. Without it, the data file is complete by itself.
+pub(crate) const JOURNAL: &str = "journal";
 /// The kinds that the `sums` table counts as private, 2 bytes each.
 pub(crate) const PRIVATE_KINDS: &str = "gated_kinds";
-/// The highest seq ever given to a committed event, 8 bytes.
+/// The highest seq ever given to an event in the log, 8 bytes.
 pub(crate) const LAST_SEQ: &str = "last_seq";
 /// See [`DiskRuns`](super::runs::DiskRuns).
 pub(crate) const RUNS: &str = "runs";

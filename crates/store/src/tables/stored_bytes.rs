@@ -12,7 +12,6 @@ use super::Tables;
 use super::meta::{EXEMPT_BYTES, LAST_SEQ, STORED_BYTES};
 use super::tombstone_pins::target_count;
 use super::tree::TreeTxn;
-use crate::Store;
 use crate::error::ReadError;
 use crate::limits::{
     INDEX_ENTRY_BYTES, INLINE_RECORD_BYTES_MAX, KEYS_PER_PLAIN_EVENT, LOG_NODE_BYTES, PAGE_BYTES,
@@ -156,27 +155,6 @@ fn log_state(tables: &Tables, txn: &RoTxn<'_>) -> Result<[u8; 16], ReadError> {
     let last_seq = tables.meta.get(txn, LAST_SEQ.as_bytes())?.filter(|seq| seq.len() == 8);
     state[8..].copy_from_slice(last_seq.ok_or_else(|| tables.meta.damaged())?);
     Ok(state)
-}
-
-impl Store {
-    /// The number of committed events, including expired ones until they are removed.
-    pub fn stored_events(&self) -> Result<u64, ReadError> {
-        let txn = self.0.read_txn()?;
-        Ok(self.0.tables.log.entries(&txn)?)
-    }
-
-    /// The sum of [`event_bytes`] over all committed events. Excludes free pages and stale keys.
-    pub fn stored_bytes(&self) -> Result<u64, ReadError> {
-        let txn = self.0.read_txn()?;
-        Ok(StoredBytes::load(&self.0.tables, &txn, None)?.all)
-    }
-
-    /// The bytes of committed events that `exempt` contains. Reads the whole log, unless the store
-    /// was last written with the same [`Options::exempt`](crate::Options::exempt).
-    pub fn exempt_bytes(&self, exempt: &Exempt) -> Result<u64, ReadError> {
-        let txn = self.0.read_txn()?;
-        Ok(StoredBytes::load(&self.0.tables, &txn, Some(exempt))?.exempt)
-    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! The first step of a format conversion: sets the current format version, and clears the index.
-//! The log is unchanged, and [`reindex`](crate::write::reindex) rebuilds the index from it.
+//! The first step of a format conversion: sets the current format version, and clears an outdated
+//! index. The log is unchanged, and [`reindex`](crate::write::reindex) rebuilds the index from it.
 
 pub(crate) mod space_check;
 
@@ -29,6 +29,11 @@ pub(super) fn begin(dir: &Path, env: &Env, tables: &Tables) -> Result<(), OpenEr
     }
     drop(txn);
     log_conversion_start(dir, found);
+    if meta::has_current_index(found) {
+        let mut txn = env.write_txn()?;
+        tables.meta.put(&mut txn, meta::FORMAT.as_bytes(), &FORMAT_VERSION.to_be_bytes())?;
+        return Ok(txn.commit()?);
+    }
     let row_tables = if found < FORMAT_WITHOUT_TIMES { Some(row_tables(env)?) } else { None };
     let mut txn = env.write_txn()?;
     if (1..=FORMAT_WITHOUT_CHECKSUMS).contains(&found) {

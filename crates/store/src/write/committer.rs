@@ -1,5 +1,7 @@
 //! The committer makes batches durable, merges runs incrementally, and drops stale index entries.
 
+mod journaling;
+
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -7,6 +9,7 @@ use heed::RwTxn;
 use zeolite_proto::Seq;
 
 use super::free_space::{FreeSpace, entries_max};
+use super::journal::Journal;
 use super::merge::{MemtableSize, Merge, is_due};
 use super::purge::Purger;
 use super::slow_readers::SlowReaders;
@@ -16,18 +19,20 @@ use crate::accumulators::change::Change;
 use crate::accumulators::table::SumsTable;
 use crate::archive;
 use crate::error::{CommitError, OpenError, ReadError};
+use crate::journal::Position;
 use crate::limits::{
     ARCHIVE_WIPE_KEYS, ENTRIES_PER_BLOCK, FLUSH_ALL_KEYS, IDLE_MERGE_KEYS, IDLE_SWEEP_SLICE_BLOCKS,
     PAGE_BYTES, STALE_READER_CHECK_INTERVAL, SWEEP_SLICE_BLOCKS,
 };
 use crate::memtable::batch::{Batch, PendingBatch, RemovedEvent};
+use crate::memtable::journaled::Journaled;
 use crate::memtable::recovery::unfinished_vanishes;
 use crate::op_counters::Step;
 use crate::options::Durability;
 use crate::system::prefetch;
 use crate::tables::env::WriterLock;
 use crate::tables::meta::{INDEXED_THROUGH, LAST_SEQ, Meta, put_seq};
-use crate::tables::removed::{self, Removed};
+use crate::tables::removed::Removed;
 use crate::tables::runs::DiskRuns;
 use crate::tables::stored_bytes::StoredBytes;
 use crate::tables::{Tables, epochs, seq_key};
@@ -38,12 +43,16 @@ pub struct Committer {
     inner: Arc<Inner>,
     /// The seq up to which all events are indexed on disk.
     indexed_through: Seq,
-    /// The seq up to which all events are committed to the log.
+    /// The seq up to which all events are committed, to the log or to the journal.
     durable: Seq,
+    journal: Journal,
+    /// The events that the next transaction folds into the log.
+    journaled: Arc<Journaled>,
     /// The id of this writer's [epoch](epochs), until a commit has recorded it.
     new_epoch: Option<u64>,
     next_number: u64,
     stale_readers_cleared_at: Instant,
+    /// The size of the events in the log.
     stored_bytes: StoredBytes,
     archived_events: u64,
     runs: DiskRuns,
@@ -85,6 +94,7 @@ impl Committer {
         let removed = runs.removed.max(u64::from(!inner.tables.removed.is_empty(&txn)?));
         let now = Instant::now();
         let was_recounted = StoredBytes::persisted(&inner.tables, &txn, exempt)?.is_none();
+        let journal = Journal::new(&inner, Position::read(&inner.tables, &txn)?.is_some());
         drop(txn);
         if was_recounted
             && meta.last_seq > Seq::ZERO
@@ -99,6 +109,8 @@ impl Committer {
         Ok(Self {
             indexed_through: meta.indexed_through,
             durable: inner.memtable.load().last_seq,
+            journal,
+            journaled: Arc::clone(&inner.memtable.load().journaled),
             new_epoch: Some(getrandom::u64().map_err(OpenError::Random)?),
             next_number: 1,
             stale_readers_cleared_at: now,
@@ -129,7 +141,7 @@ impl Committer {
 
     /// The bytes of committed events, see [`Store::stored_bytes`].
     pub fn stored_bytes(&self) -> u64 {
-        self.stored_bytes.all
+        self.stored_bytes.all.saturating_add_signed(self.journaled.growth_bytes)
     }
 
     /// The number of events in the archive, as of the last commit.
@@ -162,6 +174,7 @@ impl Committer {
 
     /// Flushes the whole memtable to disk. Call it at shutdown to make the next open fast.
     pub fn flush_all(&mut self) -> Result<(), CommitError> {
+        self.close_journal()?;
         while self.commit_with(&[], true, Instant::now())? {}
         if self.inner.options.durability != Durability::Durable {
             self.inner.env.force_sync()?;
@@ -176,10 +189,7 @@ impl Committer {
         flush_all: bool,
         now: Instant,
     ) -> Result<bool, CommitError> {
-        for batch in batches {
-            assert_eq!(batch.number, self.next_number, "batches are committed in order");
-            self.next_number += 1;
-        }
+        self.count_batches(batches);
         // Once corruption is found, commit the batches already admitted, but do no background work.
         if batches.is_empty() && self.inner.map.corruption().is_some() {
             self.has_more_to_do = false;
@@ -190,18 +200,30 @@ impl Committer {
         if self.inner.failure.load().is_some() || (lost > 0 && lost == batches.len()) {
             return Err(CommitError::Stopped);
         }
+        let removed = batches.iter().flat_map(|batch| batch.removed.iter()).map(|event| event.seq);
+        let removed: Vec<_> = removed.chain(self.journaled.replaced.iter().copied()).collect();
         let result = if lost > 0 {
             Err(CommitError::Stopped)
         } else {
             self.try_commit(batches, flush_all, now)
         };
+        if matches!(result, Ok(true)) {
+            self.journal.on_commit(&self.inner, removed.iter().copied().max());
+        }
         if let Err(error) = &result {
             self.sweeper.on_failed_commit(now);
             self.roll_back(error);
         } else if !flush_all {
-            self.purge_memtable(batches, now);
+            self.purge_memtable(&removed, now);
         }
         result
+    }
+
+    fn count_batches(&mut self, batches: &[Arc<Batch>]) {
+        for batch in batches {
+            assert_eq!(batch.number, self.next_number, "batches are committed in order");
+            self.next_number += 1;
+        }
     }
 
     fn try_commit(
@@ -215,13 +237,17 @@ impl Committer {
         self.slow_readers.wait(&inner);
         let mut txn = inner.env.write_txn()?;
         let mut state = CommitState {
-            has_changes: false,
+            has_changes: !self.journaled.is_empty(),
             indexed_through: self.indexed_through,
             runs: self.runs.clone(),
             free_space: FreeSpace::default(),
         };
-        let mut sum_changes = Vec::new();
+        let Inner { tables, options, .. } = &*inner;
+        let mut sum_changes =
+            self.journaled.sum_removals(tables, &txn, options, self.indexed_through)?;
+        state.runs.removed += sum_changes.len() as u64;
         let mut stored_bytes = self.stored_bytes;
+        self.journaled.fold(tables, &mut txn, options, &mut stored_bytes)?;
         for batch in batches.iter().filter(|batch| !batch.is_empty()) {
             self.write_batch(
                 &mut txn,
@@ -234,12 +260,12 @@ impl Committer {
         }
         self.change_sums(&mut txn, sum_changes)?;
         let durable = batches.last().map_or(self.durable, |batch| batch.last_seq);
-        if durable > self.durable {
+        if durable > self.durable || !self.journaled.is_empty() {
             put_seq(&inner.tables, &mut txn, LAST_SEQ, durable)?;
             inner.signed_through.write(&inner.tables, &mut txn, durable)?;
-            if let Some(id) = self.new_epoch {
-                epochs::begin(&inner.tables, &mut txn, Seq(self.durable.0 + 1), id)?;
-            }
+        }
+        if let Some(id) = self.new_epoch.filter(|_| durable > self.durable) {
+            epochs::begin(&inner.tables, &mut txn, Seq(self.durable.0 + 1), id)?;
         }
         if state.has_changes {
             stored_bytes.write(&inner.tables, &mut txn, inner.options.exempt.as_ref())?;
@@ -320,7 +346,8 @@ impl Committer {
             if let Some(cause) = archive_as.filter(|_| archives) {
                 archive::put_stored(&inner.tables, txn, cause, *seq)?;
             }
-            let Some(freed) = remove_from_log(inner, txn, *seq)? else { continue };
+            let exempt = inner.options.exempt.as_ref();
+            let Some(freed) = inner.tables.remove_event(txn, *seq, exempt)? else { continue };
             stored_bytes.subtract(freed);
             if *seq <= self.indexed_through {
                 sum_changes.push(Change::removal(*item));
@@ -433,10 +460,10 @@ impl Committer {
     }
 
     /// Drops stale memtable entries after a commit, if due. Errors are only logged.
-    fn purge_memtable(&mut self, batches: &[Arc<Batch>], now: Instant) {
-        for removed in batches.iter().flat_map(|batch| batch.removed.iter()) {
-            if removed.seq > self.indexed_through {
-                self.purger.on_removal(removed.seq, now);
+    fn purge_memtable(&mut self, removed: &[Seq], now: Instant) {
+        for seq in removed {
+            if *seq > self.indexed_through {
+                self.purger.on_removal(*seq, now);
                 self.sweeper.on_memtable_removal();
             }
         }
@@ -461,7 +488,9 @@ impl Committer {
         let flushed_runs =
             self.flush.take_if(|flush| flush.is_done()).map(|flush| flush.flushed_runs());
         let committed = batches.last().map(|batch| batch.number);
+        self.journaled = Arc::default();
         self.inner.memtable.update(|memtable| {
+            memtable.journaled = Arc::clone(&self.journaled);
             self.slow_readers.begin_epoch(&mut memtable.epoch);
             if let Some(number) = committed {
                 memtable.uncommitted.retain(|batch| batch.number > number);
@@ -473,11 +502,13 @@ impl Committer {
         });
     }
 
-    /// Discards all uncommitted changes, and suspends writes until a trial commit succeeds.
+    /// Discards all uncommitted changes, and suspends writes until a trial commit succeeds. The journal
+    /// keeps its events, but takes no more until they are folded.
     fn roll_back(&mut self, error: &CommitError) {
         tracing::error!(%error, "a commit failed; events are refused until writing works again");
         // Suspend writes first, so that nothing more is admitted until a commit has succeeded.
         self.inner.fail(error.to_string());
+        self.journal.retire();
         self.flush = None;
         self.merges.clear();
         let txn = self.inner.env.read_txn().map_err(ReadError::from);
@@ -497,21 +528,6 @@ fn save_totals(inner: &Inner, stored_bytes: StoredBytes, last_seq: Seq) -> Resul
     stored_bytes.write(&inner.tables, &mut txn, inner.options.exempt.as_ref())?;
     inner.signed_through.write(&inner.tables, &mut txn, last_seq)?;
     Ok(txn.commit()?)
-}
-
-/// Deletes an event from the log, and returns its size, or `None` if it wasn't there. Its index
-/// entries remain until a merge or sweep drops them.
-fn remove_from_log(
-    inner: &Inner,
-    txn: &mut RwTxn<'_>,
-    seq: Seq,
-) -> Result<Option<StoredBytes>, ReadError> {
-    let tables = &inner.tables;
-    let Some(value) = tables.log.get(txn, &seq_key(seq))? else { return Ok(None) };
-    let bytes = StoredBytes::of_entry(tables, seq, value, inner.options.exempt.as_ref());
-    tables.log.delete(txn, &seq_key(seq))?;
-    removed::mark(tables, txn, seq)?;
-    Ok(Some(bytes))
 }
 
 fn write_tombstones(tables: &Tables, txn: &mut RwTxn<'_>, batch: &Batch) -> Result<(), ReadError> {

@@ -1,5 +1,7 @@
 //! Measures the free space in the map and on the disk.
 
+use std::io;
+
 use heed::RoTxn;
 
 use crate::limits::{
@@ -82,6 +84,13 @@ impl Inner {
         *current = free_space;
     }
 
+    /// Claims the disk space to add `bytes` to the file, and then to remove events.
+    pub(super) fn preallocate(&self, bytes: usize) -> io::Result<()> {
+        let start = env::file_bytes(&self.env);
+        let end = start + bytes + RESERVE_PAGES_MIN * self.map.page_bytes;
+        preallocate(&self.dir.join(env::DATA_FILE), start..end)
+    }
+
     /// Whether the store is out of space, and accepts only deletion and vanish requests.
     pub(crate) fn is_full(&self) -> bool {
         self.free_space().is_full
@@ -102,9 +111,7 @@ impl Store {
     /// store with few free pages could otherwise not even remove events once they have filled the
     /// disk. Call it again when the file has grown. Does nothing if the file system can't do that.
     pub fn preallocate_for_removals(&self) {
-        let end = self.file_bytes();
-        let bytes = RESERVE_PAGES_MIN * self.0.map.page_bytes;
-        let _may_be_unsupported = preallocate(&self.dir().join(env::DATA_FILE), end..end + bytes);
+        let _may_be_unsupported = self.0.preallocate(0);
     }
 }
 

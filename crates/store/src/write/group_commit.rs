@@ -58,10 +58,27 @@ impl GroupCommit {
         committer: &mut Committer,
         batches: Vec<PendingBatch>,
     ) -> Result<(), CommitError> {
+        self.run(batches, |batches| committer.commit(batches))
+    }
+
+    /// Like [`Self::commit`], with [`Committer::commit_via_journal`].
+    pub fn commit_via_journal(
+        &mut self,
+        committer: &mut Committer,
+        batches: Vec<PendingBatch>,
+    ) -> Result<(), CommitError> {
+        self.run(batches, |batches| committer.commit_via_journal(batches))
+    }
+
+    fn run(
+        &mut self,
+        batches: Vec<PendingBatch>,
+        commit: impl FnOnce(Vec<PendingBatch>) -> Result<(), CommitError>,
+    ) -> Result<(), CommitError> {
         if batches.is_empty() {
             return if self.is_failing { Err(CommitError::Stopped) } else { Ok(()) };
         }
-        let committed = committer.commit(batches);
+        let committed = commit(batches);
         self.is_failing = committed.is_err();
         committed
     }

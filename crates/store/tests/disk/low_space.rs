@@ -68,9 +68,23 @@ fn assert_migration_needs_space(file: &[u8], options: &Options) {
 
 #[test]
 fn old_format_is_not_migrated_without_enough_space() {
-    for format in 1..FORMAT_VERSION {
+    for format in 1..=8 {
         assert_migration_needs_space(&released_file(format), &Options::default());
     }
+}
+
+#[test]
+fn format_9_is_migrated_without_rebuilding_its_index() {
+    let dir = store_with(&released_file(9));
+    let before = Store::open_read_only(dir.path()).unwrap().stats().unwrap();
+    let private_kinds = zeolite_store::private_kinds_of(dir.path()).unwrap().unwrap();
+    let file_bytes = file_in(dir.path()).len();
+    install_disk(file_bytes, file_bytes + 100_000);
+    let (store, ..) = open(dir.path(), Options { private_kinds, ..Options::default() }).unwrap();
+    Disk::end();
+    let after = store.stats().unwrap();
+    assert_eq!((after.events, after.indexed_through), (before.events, before.indexed_through));
+    assert!(store.check(&mut |_| {}).unwrap().is_clean());
 }
 
 #[test]

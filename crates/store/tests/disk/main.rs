@@ -3,6 +3,7 @@
 
 mod full;
 mod io_errors;
+mod journal;
 mod low_space;
 mod page_sizes;
 mod power_cut;

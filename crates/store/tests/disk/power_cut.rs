@@ -23,7 +23,7 @@ fn state(store: &Store) -> VisibleAndArchived {
     (visible_ids(store, NOW), sorted_ids(archived_in(store)))
 }
 
-fn options(rng: &mut TestRng) -> Options {
+pub(crate) fn options(rng: &mut TestRng) -> Options {
     Options {
         head_events_max: *[4, 40, 1 << 18].choose(rng).expect("three"),
         flush_keys_min: rng.random_range(1..50),
@@ -66,12 +66,12 @@ fn apply(image: &mut Vec<u8>, at: usize, bytes: &[u8]) {
     image[at..at + bytes.len()].copy_from_slice(bytes);
 }
 
-/// Reconstructs the data file after a power cut during operation `cut`. Each page or sector that
+/// Reconstructs a file after a power cut during operation `cut`. Each page or sector that
 /// was not yet fsynced is randomly kept or lost.
-fn image_after(before: &[u8], ops: &[DiskOp], cut: usize, rng: &mut TestRng) -> Vec<u8> {
+pub(crate) fn image_after(before: &[u8], ops: &[DiskOp], cut: usize, rng: &mut TestRng) -> Vec<u8> {
     let mut image = before.to_vec();
     let mut unsynced = Vec::new();
-    for (nth, op) in ops[..=cut].iter().enumerate() {
+    for (nth, op) in ops.iter().take(cut + 1).enumerate() {
         match op {
             DiskOp::Write { at, bytes, is_synced: true } if nth < cut => {
                 apply(&mut image, *at, bytes)

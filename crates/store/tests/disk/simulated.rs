@@ -1,18 +1,22 @@
 //! A simulated disk, implemented by interposing libc functions.
 //!
 //! LMDB is statically linked, so the functions below override libc's. On a thread that has
-//! installed a [`Disk`], they record writes to the data file and inject faults.
+//! installed a [`Disk`], they record writes to the data file and the journal, and inject faults.
 
 #![allow(unsafe_code, reason = "these are C functions")]
 
 use std::cell::RefCell;
-use std::ffi::{c_char, c_int, c_long, c_void};
+use std::ffi::{CStr, c_char, c_int, c_long, c_void};
+use std::path::PathBuf;
+
+use zeolite_store::JOURNAL_FILE;
 
 thread_local! {
     static DISK: RefCell<Option<Disk>> = const { RefCell::new(None) };
 }
 
-/// A recorded operation on the data file.
+/// A recorded operation on a file.
+#[derive(Clone)]
 pub(crate) enum DiskOp {
     Write {
         at: usize,
@@ -21,6 +25,13 @@ pub(crate) enum DiskOp {
         is_synced: bool,
     },
     Sync,
+}
+
+/// A recorded operation that concerns the journal.
+pub(crate) enum JournalOp {
+    File(DiskOp),
+    Unlink,
+    SyncDirectory,
 }
 
 /// An injected failure of one system call.
@@ -36,6 +47,8 @@ pub(crate) struct Fault {
 #[derive(Default)]
 pub(crate) struct Disk {
     pub(crate) ops: Vec<DiskOp>,
+    /// Each with the number of `ops` that came before it.
+    pub(crate) journal_ops: Vec<(usize, JournalOp)>,
     /// The number of intercepted calls so far.
     pub(crate) calls: usize,
     pub(crate) fault: Option<Fault>,
@@ -66,6 +79,10 @@ impl Disk {
         self.calls += 1;
         let fault = self.fault.filter(|fault| fault.after + 1 == self.calls);
         fault.map(|fault| fault.reaches_file)
+    }
+
+    fn record_for_journal(&mut self, op: JournalOp) {
+        self.journal_ops.push((self.ops.len(), op));
     }
 
     fn write(&mut self, fd: c_int, at: usize, bytes: &[u8]) -> Result<(), c_int> {
@@ -122,6 +139,59 @@ unsafe extern "C" fn pwrite(fd: c_int, from: *const c_void, count: usize, at: i6
     if should_fail_after_write() { fail(libc::EIO) } else { written }
 }
 
+/// The standard library's name for `pwrite`, and so the one that the journal is written with.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn pwrite64(fd: c_int, from: *const c_void, count: usize, at: i64) -> isize {
+    // SAFETY: the caller guarantees that `from` points to `count` readable bytes.
+    let bytes = unsafe { std::slice::from_raw_parts(from.cast::<u8>(), count) }.to_vec();
+    let write = DiskOp::Write { at: at as usize, bytes, is_synced: false };
+    let written = intercept(
+        |disk| {
+            if disk.count_call() == Some(false) {
+                return Err(libc::ENOSPC);
+            }
+            disk.record_for_journal(JournalOp::File(write));
+            Ok(())
+        },
+        // SAFETY: forwards the caller's arguments unchanged.
+        || unsafe { libc::syscall(libc::SYS_pwrite64, fd, from, count, at) as isize },
+    );
+    if should_fail_after_write() { fail(libc::EIO) } else { written }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
+    // SAFETY: the caller passes a string that ends with a zero byte.
+    let is_journal = unsafe { CStr::from_ptr(path) }.to_string_lossy().ends_with(JOURNAL_FILE);
+    intercept(
+        |disk| {
+            if is_journal {
+                disk.record_for_journal(JournalOp::Unlink);
+            }
+            Ok(())
+        },
+        // SAFETY: forwards the caller's argument unchanged.
+        || unsafe { libc::syscall(libc::SYS_unlinkat, libc::AT_FDCWD, path, 0) as c_int },
+    )
+}
+
+fn path_of(fd: c_int) -> PathBuf {
+    std::fs::read_link(format!("/proc/self/fd/{fd}")).expect("an open file")
+}
+
+#[unsafe(no_mangle)]
+extern "C" fn fsync(fd: c_int) -> c_int {
+    intercept(
+        |disk| {
+            if path_of(fd).is_dir() {
+                disk.record_for_journal(JournalOp::SyncDirectory);
+            }
+            Ok(())
+        },
+        || 0,
+    )
+}
+
 #[unsafe(no_mangle)]
 unsafe extern "C" fn writev(fd: c_int, parts: *const libc::iovec, count: c_int) -> isize {
     // SAFETY: only reads the current offset of an open file.
@@ -144,9 +214,13 @@ unsafe extern "C" fn writev(fd: c_int, parts: *const libc::iovec, count: c_int) 
 }
 
 #[unsafe(no_mangle)]
-extern "C" fn fdatasync(_fd: c_int) -> c_int {
+extern "C" fn fdatasync(fd: c_int) -> c_int {
     intercept(
         |disk| match disk.count_call() {
+            None if path_of(fd).ends_with(JOURNAL_FILE) => {
+                disk.record_for_journal(JournalOp::File(DiskOp::Sync));
+                Ok(())
+            }
             None => {
                 disk.ops.push(DiskOp::Sync);
                 Ok(())

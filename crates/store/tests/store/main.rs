@@ -11,6 +11,7 @@ mod cold_cache;
 mod counts;
 #[path = "../support/fake_id_events.rs"]
 mod fake_id_events;
+mod journal;
 mod lookups;
 mod map_full;
 mod model;

@@ -183,7 +183,7 @@ impl Source {
         self.is_current.then(|| roots.fold(0, |sum: u64, root| sum.saturating_add(root.rows)))
     }
 
-    pub(super) fn meta_entry<const N: usize>(&self, name: &str) -> Option<[u8; N]> {
+    pub(crate) fn meta_entry<const N: usize>(&self, name: &str) -> Option<[u8; N]> {
         self.meta_bytes(name)?.try_into().ok()
     }
 

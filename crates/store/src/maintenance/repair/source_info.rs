@@ -21,7 +21,8 @@ impl RepairSource {
     /// The highest `Seq` that the store has ever assigned.
     pub fn last_seq(&self) -> Option<Seq> {
         let seq = self.source.meta_entry(LAST_SEQ).filter(|_| self.source.is_current)?;
-        Some(Seq(u64::from_be_bytes(seq)))
+        let journaled = self.source.journal.changes.events.last().map(|(seq, _)| *seq);
+        Some(journaled.unwrap_or(Seq(u64::from_be_bytes(seq))))
     }
 
     /// As [`Store::access_note`](crate::Store::access_note).
