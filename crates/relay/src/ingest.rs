@@ -36,7 +36,7 @@
 //!   the first four sockets itself. The rest are written by the sender threads or, if the event has
 //!   at most 16 recipients, by each connection's own task.
 //! - **Commit** (`ingest/stages/commit.rs`, `store/write/committer.rs`). Writes all pending events
-//!   in one LMDB transaction (group commit), and fsyncs.
+//!   at once (group commit), and fsyncs: a few to the journal, and more in an LMDB transaction.
 //! - **Acknowledge** (`ingest/stages/commit.rs`). Sends `OK`. Duplicates also wait for the commit,
 //!   because the first copy may not be on disk yet. The committer writes a few `OK`s to their
 //!   sockets itself, unless another commit is waiting.
@@ -44,8 +44,8 @@
 //! A verifier takes whatever is queued as one batch. Batches are numbered and admitted in that
 //! order, so a connection's events are admitted in the order in which they arrived.
 //!
-//! The admitter and the fan-out each have a thread, but a small batch with nothing queued ahead of
-//! it runs through them on the verifier's (`ingest/stages/admit/driver.rs`, `live/driver.rs`).
+//! The admitter, the fan-out and the committer each have a thread, but a small batch with nothing queued
+//! ahead of it runs through them on the verifier's (`ingest/stages/admit/driver.rs`, `live/driver.rs`).
 //!
 //! # Rejections
 //!
@@ -89,7 +89,7 @@ pub(crate) use origin::{BatchOutcomes, Upstream, Verification};
 pub(crate) use stages::admit::driver::{VerifierOutput, run as run_admitter};
 pub(crate) use stages::admit::file_growth::FileGrowth;
 pub(crate) use stages::admit::{AdmitterInput, AdmitterStage, Removals, ReorderBuffer};
-pub(crate) use stages::commit::{CommitterInput, commit};
+pub(crate) use stages::commit::{CommitterInput, CommitterStage, run as run_committer};
 pub(crate) use stages::intake::Ingest;
 pub(crate) use stages::plugin;
 pub(crate) use stages::preload::{Pool, Preloader};

@@ -386,10 +386,6 @@ pub(crate) const SHARED_EVENT_BYTES_MIN: usize = 16 << 10;
 /// The senders write the rest. It also limits the `OK`s of one commit that the committer writes.
 pub(crate) const DIRECT_WRITES_MAX: usize = 4;
 
-/// The committer writes `OK`s itself only if it has been idle for this long. When events follow
-/// each other more closely, its write delays the delivery of the next one.
-pub(crate) const DIRECT_OK_IDLE_MIN: Duration = Duration::from_millis(1);
-
 /// The number of connections per group that the fan-out hands to a sender thread.
 pub(crate) const SENDER_GROUP_CONNS: usize = 32;
 

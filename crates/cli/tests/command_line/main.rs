@@ -30,6 +30,7 @@ mod init;
 mod input_values;
 mod invalid_config;
 mod invitations;
+mod journal;
 #[cfg(target_os = "linux")]
 mod large_store;
 mod lmdb_pages;

@@ -59,8 +59,9 @@ use crate::config::Config;
 use crate::data_dir::watermark_file;
 use crate::ingest::plugin::{PluginContext, PluginThread};
 use crate::ingest::{
-    self, AdmitterInput, AdmitterStage, BudgetSetup, CommitterInput, DailyQuota, FileGrowth,
-    MembershipCheck, Pool, Queue, Removals, ReorderBuffer, Replication, VerifierOutput, Verifiers,
+    self, AdmitterInput, AdmitterStage, BudgetSetup, CommitterInput, CommitterStage, DailyQuota,
+    FileGrowth, MembershipCheck, Pool, Queue, Removals, ReorderBuffer, Replication, VerifierOutput,
+    Verifiers,
 };
 use crate::limits::{
     ADMITTER_INBOX_BATCHES, CATCH_UP_BUFFER_BYTES_MAX, COMMITTER_INBOX_BATCHES, DIRECT_WRITES_MAX,
@@ -79,6 +80,9 @@ use crate::upkeep::members::ContactLists;
 use crate::upkeep::non_member_events::NonMemberEvents;
 use crate::upkeep::removal::{RemovalThread, Remover};
 use crate::upkeep::retention::{Cause, CollectedAuthors, RetentionThread};
+
+/// The committer's inbox, and the verifiers' shortcut to it.
+type ToCommitter = (Sender<CommitterInput>, Shortcut<CommitterStage>);
 
 const FANOUT_THREAD: &str = "fanout";
 
@@ -361,9 +365,9 @@ impl Stages<'_> {
     /// the channel on which it gives `committer` back when it exits.
     fn spawn_committer(
         &mut self,
-        mut committer: Committer,
+        committer: Committer,
         grown: Sender<()>,
-    ) -> io::Result<(Sender<CommitterInput>, Receiver<Committer>)> {
+    ) -> io::Result<(ToCommitter, Receiver<Committer>)> {
         let metrics = Arc::clone(&self.app.metrics);
         metrics.stored_bytes.set(committer.stored_bytes() as f64);
         metrics.archived_events.set(committer.archived_events() as f64);
@@ -372,11 +376,11 @@ impl Stages<'_> {
             ingest::GrowthNotifier::new(growth_step_bytes, committer.stored_bytes(), grown);
         let (to_committer, committer_inbox) = bounded(COMMITTER_INBOX_BATCHES);
         let (return_committer, returned) = bounded(1);
-        self.supervisor.start("committer", move || {
-            ingest::commit(&mut committer, &committer_inbox, &metrics, notifier);
-            _ = return_committer.send(committer);
-        })?;
-        Ok((to_committer, returned))
+        let stage = Stage::new(CommitterStage::new(committer, committer_inbox, metrics, notifier));
+        let shortcut = if self.pool_size > 1 { stage.shortcut() } else { Shortcut::default() };
+        let run = move || _ = return_committer.send(ingest::run_committer(stage));
+        self.supervisor.start("committer", run)?;
+        Ok(((to_committer, shortcut), returned))
     }
 
     /// The admitter accepts or rejects verified events. Returns its inbox, and the channel on which
@@ -387,7 +391,7 @@ impl Stages<'_> {
         membership_check: Option<MembershipCheck>,
         daily_quota: Option<Arc<DailyQuota>>,
         verifiers: &Arc<Verifiers>,
-        (to_fanout, to_committer): (AdmitterOutput, Sender<CommitterInput>),
+        (to_fanout, (to_committer, committer)): (AdmitterOutput, ToCommitter),
     ) -> io::Result<(VerifierOutput, Receiver<Admitter>)> {
         let Self { config, app, .. } = *self;
         let stage = Stage::new(AdmitterStage {
@@ -418,7 +422,7 @@ impl Stages<'_> {
         });
         let (to_admitter, inbox) = bounded(ADMITTER_INBOX_BATCHES);
         let (return_admitter, returned) = bounded(1);
-        let output = VerifierOutput { inbox: to_admitter, admitter: stage.shortcut() };
+        let output = VerifierOutput { inbox: to_admitter, admitter: stage.shortcut(), committer };
         let run = move || _ = return_admitter.send(ingest::run_admitter(stage, &inbox));
         self.supervisor.start("admitter", run)?;
         Ok((output, returned))
@@ -440,7 +444,11 @@ impl Stages<'_> {
         let plugin = PluginThread::new(command, rules.clone(), context);
         let (to_plugin, inbox) = bounded(PLUGIN_INBOX_BATCHES);
         self.supervisor.start("plugin", move || plugin.run(&inbox))?;
-        Ok(VerifierOutput { inbox: to_plugin, admitter: Shortcut::default() })
+        Ok(VerifierOutput {
+            inbox: to_plugin,
+            admitter: Shortcut::default(),
+            committer: Shortcut::default(),
+        })
     }
 
     /// The verifiers take events from the ingest queue, drop duplicates and verify signatures.

@@ -26,6 +26,11 @@ impl<T> Stage<T> {
         self.0.lock().expect("the stage has not panicked")
     }
 
+    /// Locks the stage if it is not running.
+    pub(crate) fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
+        self.0.try_lock().ok()
+    }
+
     /// Call this once the stage's inbox has closed.
     pub(crate) fn into_inner(self) -> T {
         let state = Arc::into_inner(self.0).expect("only senders use the shortcut");
@@ -41,9 +46,14 @@ impl<T> Shortcut<T> {
         input: I,
         run: impl FnOnce(&mut T, I) -> Result<O, I>,
     ) -> Result<O, I> {
-        let Some(stage) = self.0.upgrade() else { return Err(input) };
-        let Ok(mut state) = stage.try_lock() else { return Err(input) };
+        let Some(stage) = self.stage() else { return Err(input) };
+        let Some(mut state) = stage.try_lock() else { return Err(input) };
         run(&mut state, input)
+    }
+
+    /// For a caller that must lock the stage before it can run it. `None` if the stage has ended.
+    pub(crate) fn stage(&self) -> Option<Stage<T>> {
+        self.0.upgrade().map(Stage)
     }
 }
 

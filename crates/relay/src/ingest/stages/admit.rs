@@ -231,7 +231,7 @@ impl AdmitterStage {
         Ok(candidate)
     }
 
-    fn admit(&mut self, mut batch: AdmitBatch) {
+    fn admit(&mut self, mut batch: AdmitBatch) -> CommitterInput {
         for entry in &mut batch.entries {
             if let Some(event) = entry.state.take_ephemeral() {
                 self.deliver_ephemeral(&entry.origin, event, batch.began);
@@ -254,7 +254,7 @@ impl AdmitterStage {
                 }
             }
         }
-        self.commit(pending, responses, None);
+        CommitterInput { pending, responses, done: None }
     }
 
     fn deliver_ephemeral(&mut self, origin: &Origin, event: Event, now: Timestamp) {

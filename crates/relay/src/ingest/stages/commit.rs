@@ -1,17 +1,19 @@
-//! The committer thread writes all waiting batches in one transaction (group commit), then sends
-//! each event's `OK`.
+//! The committer thread writes all waiting batches at once (group commit), then sends each event's
+//! `OK`. Clients' batches may go to the journal. The admitter's tick sends a batch every second that
+//! does not, and so folds it.
 
 use std::sync::Arc;
 use std::time::Instant;
 
-use crossbeam_channel::{Receiver, Sender, TryRecvError};
+use crossbeam_channel::{Receiver, Select, Sender, TryRecvError};
 use zeolite_store::{CommitError, Committer, GroupCommit, PendingBatch};
 
 use crate::conn::send_buffer::Flush;
-use crate::ingest::origin::Response;
+use crate::ingest::origin::{Response, Source};
 use crate::ingest::throttle::store_growth::GrowthNotifier;
-use crate::limits::{DIRECT_OK_IDLE_MIN, DIRECT_WRITES_MAX};
+use crate::limits::DIRECT_WRITES_MAX;
 use crate::metrics::Metrics;
+use crate::system::stage::Stage;
 
 /// A message to the committer thread. If its inbox is full the admitter waits.
 pub(crate) struct CommitterInput {
@@ -23,21 +25,58 @@ pub(crate) struct CommitterInput {
     pub(crate) done: Option<Sender<()>>,
 }
 
-/// Runs until the admitter is gone.
-pub(crate) fn commit(
-    committer: &mut Committer,
-    inbox: &Receiver<CommitterInput>,
-    metrics: &Arc<Metrics>,
-    mut notifier: GrowthNotifier,
-) {
-    let mut group = GroupCommit::default();
-    let mut last_commit = Instant::now();
-    while let Some(first) = next_input(&mut group, committer, inbox) {
-        let was_idle = last_commit.elapsed() >= DIRECT_OK_IDLE_MIN;
+pub(crate) struct CommitterStage {
+    committer: Committer,
+    group: GroupCommit,
+    inbox: Receiver<CommitterInput>,
+    metrics: Arc<Metrics>,
+    notifier: GrowthNotifier,
+}
+
+/// Runs the committer's thread until the admitter is gone.
+pub(crate) fn run(stage: Stage<CommitterStage>) -> Committer {
+    let inbox = stage.lock().inbox.clone();
+    while stage.lock().run_until_idle() {
+        // Leave the message in the inbox, where it keeps the verifiers from overtaking it.
+        let mut select = Select::new();
+        select.recv(&inbox);
+        select.ready();
+    }
+    let mut committer = stage.into_inner().committer;
+    let _is_logged = committer.close_journal();
+    committer
+}
+
+impl CommitterStage {
+    pub(crate) fn new(
+        committer: Committer,
+        inbox: Receiver<CommitterInput>,
+        metrics: Arc<Metrics>,
+        notifier: GrowthNotifier,
+    ) -> Self {
+        Self { committer, group: GroupCommit::default(), inbox, metrics, notifier }
+    }
+
+    /// Commits what is waiting, and compacts the index in between. False once the inbox has closed.
+    fn run_until_idle(&mut self) -> bool {
+        loop {
+            let poll = || Some(self.inbox.try_recv()).filter(|it| !is_nothing(it));
+            match self.group.merge_until(&mut self.committer, poll).or_else(poll) {
+                Some(Ok(first)) => {
+                    let messages = self.group.gather(first, self.inbox.try_iter()).collect();
+                    self.commit(messages);
+                }
+                Some(Err(_closed)) => return false,
+                None => return true,
+            }
+        }
+    }
+
+    pub(crate) fn commit(&mut self, messages: Vec<CommitterInput>) {
         let mut batches = Vec::new();
         let mut responses = Vec::new();
         let mut done = Vec::new();
-        for message in group.gather(first, inbox.try_iter()) {
+        for message in messages {
             batches.extend(message.pending);
             responses.extend(message.responses);
             done.extend(message.done);
@@ -48,56 +87,47 @@ pub(crate) fn commit(
         {
             removals.save();
         }
-        if commit_all(&mut group, committer, batches, metrics).is_err() {
+        let is_client = |it: &Response| matches!(it.origin.source, Source::Client { .. });
+        let may_journal = done.is_empty() && responses.iter().any(is_client);
+        if self.write(batches, may_journal).is_err() {
             done.clear();
         }
-        notifier.on_commit(committer.stored_bytes());
+        self.notifier.on_commit(self.committer.stored_bytes());
         for done in done {
             // This fails only if the receiver is gone.
             let _ = done.try_send(());
         }
         for response in &mut responses {
-            group.finalize(&mut response.outcome);
+            self.group.finalize(&mut response.outcome);
         }
         // Writing costs less than waking a connection's task, but must not delay the next commit.
-        let is_direct = was_idle && responses.len() <= DIRECT_WRITES_MAX && inbox.is_empty();
+        let is_direct = responses.len() <= DIRECT_WRITES_MAX && self.inbox.is_empty();
         let flush = if is_direct { Flush::Immediate } else { Flush::ByWriter };
-        send_responses(responses, flush, metrics);
-        last_commit = Instant::now();
+        send_responses(responses, flush, &self.metrics);
+    }
+
+    fn write(&mut self, batches: Vec<PendingBatch>, may_journal: bool) -> Result<(), CommitError> {
+        let Self { committer, group, metrics, .. } = self;
+        let events: usize = batches.iter().map(PendingBatch::events).sum();
+        let start = Instant::now();
+        if may_journal {
+            group.commit_via_journal(committer, batches)?;
+        } else {
+            group.commit(committer, batches)?;
+        }
+        // Skip expiry's empty batches, which would dominate the histograms on a quiet relay.
+        if events > 0 {
+            metrics.commit_seconds.record(start.elapsed().as_secs_f64());
+            metrics.commit_events.record(events as f64);
+        }
+        metrics.stored_bytes.set(committer.stored_bytes() as f64);
+        metrics.archived_events.set(committer.archived_events() as f64);
+        Ok(())
     }
 }
 
-/// Waits for the next message, and compacts the index in the meantime.
-fn next_input(
-    group: &mut GroupCommit,
-    committer: &mut Committer,
-    inbox: &Receiver<CommitterInput>,
-) -> Option<CommitterInput> {
-    // Also stop compacting when the inbox is closed.
-    let poll = || match inbox.try_recv() {
-        Err(TryRecvError::Empty) => None,
-        received => Some(received.ok()),
-    };
-    group.merge_until(committer, poll).unwrap_or_else(|| inbox.recv().ok())
-}
-
-fn commit_all(
-    group: &mut GroupCommit,
-    committer: &mut Committer,
-    batches: Vec<PendingBatch>,
-    metrics: &Metrics,
-) -> Result<(), CommitError> {
-    let events: usize = batches.iter().map(PendingBatch::events).sum();
-    let start = Instant::now();
-    group.commit(committer, batches)?;
-    // Skip expiry's empty batches, which would dominate the histograms on a quiet relay.
-    if events > 0 {
-        metrics.commit_seconds.record(start.elapsed().as_secs_f64());
-        metrics.commit_events.record(events as f64);
-    }
-    metrics.stored_bytes.set(committer.stored_bytes() as f64);
-    metrics.archived_events.set(committer.archived_events() as f64);
-    Ok(())
+fn is_nothing(received: &Result<CommitterInput, TryRecvError>) -> bool {
+    matches!(received, Err(TryRecvError::Empty))
 }
 
 fn send_responses(mut responses: Vec<Response>, flush: Flush, metrics: &Metrics) {

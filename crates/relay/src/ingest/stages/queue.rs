@@ -271,6 +271,17 @@ impl Queue {
         self.state.lock().busy -= 1;
     }
 
+    /// Like [`Self::verified`], for a verifier that has other work to do first.
+    pub(crate) fn hand_over(&self) {
+        let mut state = self.state.lock();
+        state.busy -= 1;
+        let needs_verifier = state.needs_verifier();
+        drop(state);
+        if needs_verifier {
+            self.ready.notify_one();
+        }
+    }
+
     /// Waits for events, and takes all of them, or one verifier's share if there are many. Returns
     /// `None` once the queue is closed and empty.
     pub(crate) fn take(self: &Arc<Self>) -> Option<VerifyBatch> {

@@ -50,10 +50,9 @@ impl Verifiers {
     /// Runs one verifier until the queue is closed and empty.
     pub(crate) fn run(&self, next: &VerifierOutput) {
         while let Some(batch) = self.queue.take() {
-            if !next.send(self.check(batch), || self.queue.is_empty()) {
+            if !next.send(self.check(batch), &self.queue) {
                 return;
             }
-            self.queue.verified();
         }
     }
 
