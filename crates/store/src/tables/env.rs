@@ -197,10 +197,11 @@ pub(crate) fn open_env_without_lock_file(dir: &Path) -> Result<Env, OpenError> {
     open_read_only(dir, EnvFlags::READ_ONLY | EnvFlags::NO_LOCK)
 }
 
-/// Opens a new copy of a data file, which no other process has open, to add up to `bytes` to it.
+/// Opens a new copy of a data file, which no other process has open, to add up to `bytes` to it. The
+/// caller must fsync it.
 pub(crate) fn open_copy(dir: &Path, bytes: usize) -> Result<(Env, Tables), OpenError> {
     let map_bytes = map_size::data_file_bytes(dir) + bytes;
-    existing_tables(dir, open_env(dir, map_bytes, EnvFlags::NO_LOCK | EnvFlags::NO_READ_AHEAD)?)
+    existing_tables(dir, open_env(dir, map_bytes, EnvFlags::NO_LOCK | flags_of(Durability::Fast))?)
 }
 
 fn open_read_only(dir: &Path, flags: EnvFlags) -> Result<Env, OpenError> {
