@@ -14,8 +14,8 @@
 //! page 1. Entries also carry the random id that `meta` has for this file, which rules out those of
 //! another store or another run.
 //!
-//! An entry is written only once the one before it is on disk. A crash can therefore tear only the
-//! last one, and a valid entry beyond a gap proves corruption.
+//! An entry starts on a new page, and only once the one before it is on disk. A crash can therefore
+//! tear only the last one, and a valid entry beyond a gap proves corruption.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
@@ -25,15 +25,12 @@ use heed::RoTxn;
 use zeolite_proto::{Event, EventRef, Seq};
 
 use crate::error::JournalDamage;
+use crate::limits::{JOURNAL_BYTES, PAGE_BYTES};
 use crate::tables::Tables;
 use crate::tables::meta::{JOURNAL, LAST_SEQ};
 
 /// The write-ahead journal in a store's directory. It exists while a relay runs, and after a crash.
 pub const JOURNAL_FILE: &str = "data.journal";
-
-/// Entries start on page boundaries, so that a torn write cannot reach an earlier one.
-pub(crate) const PAGE_BYTES: usize = 4_096;
-pub(crate) const FILE_BYTES: usize = 256 * PAGE_BYTES;
 
 /// What `meta` says about the journal: which file belongs to the store, and where its log ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,8 +144,8 @@ impl Image {
             }
             opened => opened?,
         };
-        let mut bytes = Vec::with_capacity(FILE_BYTES);
-        file.take(FILE_BYTES as u64).read_to_end(&mut bytes)?;
+        let mut bytes = Vec::with_capacity(JOURNAL_BYTES);
+        file.take(JOURNAL_BYTES as u64).read_to_end(&mut bytes)?;
         Ok(Self(Ok(bytes)))
     }
 
@@ -160,7 +157,7 @@ impl Image {
         let mut tail = Tail::default();
         if position_at(bytes).is_none_or(|header| header.id != position.id) {
             tail.damage = Some(JournalDamage::Foreign);
-        } else if bytes.len() < FILE_BYTES {
+        } else if bytes.len() < JOURNAL_BYTES {
             tail.damage = Some(JournalDamage::Truncated);
         }
         let (mut page, mut last_seq) = (1, position.last_seq);

@@ -422,6 +422,9 @@ pub(crate) const STALE_READS_MAX: u64 = READ_BATCH_EVENTS as u64;
 /// Entries between progress reports while rebuilding the `sums` table: about half a second.
 pub(crate) const REBUILD_PROGRESS_EVENTS: u64 = 1_000_000;
 
+/// The size of the journal file. It is part of the format, since a shorter file counts as truncated.
+pub(crate) const JOURNAL_BYTES: usize = 256 * PAGE_BYTES;
+
 /// The largest group of batches that goes to the journal. A larger one shares LMDB's second flush among
 /// enough events, and would only be written twice.
 pub(crate) const JOURNAL_EVENTS_MAX: usize = 64;
@@ -433,7 +436,7 @@ pub(crate) const JOURNAL_REPLACED_MAX: usize = 128;
 /// How much a fold can add to the data file. A record may leave half of its page empty, and a removal
 /// copies a leaf and a branch page in each of `log` and `sums`.
 pub(crate) const JOURNAL_FOLD_BYTES_MAX: usize =
-    2 * crate::journal::FILE_BYTES + JOURNAL_REPLACED_MAX * 4 * PAGE_BYTES;
+    2 * JOURNAL_BYTES + JOURNAL_REPLACED_MAX * 4 * PAGE_BYTES;
 
 /// How long the journal stays closed after an IO error.
 pub(crate) const JOURNAL_RETRY_INTERVAL: Duration = Duration::from_secs(60);

@@ -26,7 +26,7 @@ fn journal(rng: &mut TestRng) -> (Vec<u8>, Vec<(Seq, Event)>, usize) {
         all.extend(events);
     }
     let written = bytes.len();
-    bytes.resize(FILE_BYTES, 0);
+    bytes.resize(JOURNAL_BYTES, 0);
     (bytes, all, written)
 }
 

@@ -18,8 +18,8 @@ use zeolite_proto::Seq;
 
 use crate::Inner;
 use crate::error::CommitError;
-use crate::journal::{Changes, FILE_BYTES, JOURNAL_FILE, PAGE_BYTES, Position, encode};
-use crate::limits::{JOURNAL_FOLD_BYTES_MAX, JOURNAL_RETRY_INTERVAL};
+use crate::journal::{Changes, JOURNAL_FILE, Position, encode};
+use crate::limits::{JOURNAL_BYTES, JOURNAL_FOLD_BYTES_MAX, JOURNAL_RETRY_INTERVAL, PAGE_BYTES};
 use crate::options::Durability;
 use crate::system::{create_private_file, sync_dir, write_at};
 use crate::tables::env::file_bytes;
@@ -56,9 +56,9 @@ impl OpenFile {
             return true;
         }
         // Each call changes file system metadata, so claim enough for many laps of usual size.
-        let claimed = inner.preallocate(JOURNAL_FOLD_BYTES_MAX + FILE_BYTES);
+        let claimed = inner.preallocate(JOURNAL_FOLD_BYTES_MAX + JOURNAL_BYTES);
         let is_full = claimed.is_err_and(|error| error.kind() == ErrorKind::StorageFull);
-        self.claimed_through = if is_full { 0 } else { bytes + FILE_BYTES };
+        self.claimed_through = if is_full { 0 } else { bytes + JOURNAL_BYTES };
         !is_full
     }
 }
@@ -96,7 +96,7 @@ impl Journal {
         let mut buffer = Vec::new();
         encode(Position { id, last_seq: Seq::ZERO }, &Changes::default(), &mut buffer);
         write_at(&file, &buffer, 0).map_err(io_error)?;
-        write_zeros(&file, FILE_BYTES).map_err(io_error)?;
+        write_zeros(&file, JOURNAL_BYTES).map_err(io_error)?;
         file.sync_data().and_then(|()| sync_dir(&inner.dir)).map_err(io_error)?;
         self.record(inner, Some(id))?;
         self.open =
@@ -132,7 +132,7 @@ impl Journal {
         }
         encode(Position { id: open.id, last_seq }, changes, &mut open.buffer);
         let end = open.end + open.buffer.len();
-        if end >= FILE_BYTES {
+        if end >= JOURNAL_BYTES {
             return Ok(false);
         }
         let (oldest, written_end) = open.written.unwrap_or((*first, end));

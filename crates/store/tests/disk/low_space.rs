@@ -5,7 +5,7 @@ use std::path::Path;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::json;
-use zeolite_store::{DATA_FILE, FORMAT_VERSION, Options, Store, format_of, open};
+use zeolite_store::{DATA_FILE, Options, Store, format_of, open};
 use zeolite_testkit::empty_file::PAGE_SIZES;
 use zeolite_testkit::{Factory, for_seeds, temp_dir};
 
@@ -144,7 +144,7 @@ fn migration_commits_in_chunks_that_fit_the_memtable() {
 
 #[test]
 fn backup_and_compact_start_only_with_enough_disk_space() {
-    let dir = store_with(&released_file(FORMAT_VERSION));
+    let dir = store_with(&released_file(9));
     let store = Store::open_read_only(dir.path()).unwrap();
     for copy in [Store::backup, Store::compact] {
         let bytes = copy(&store, temp_dir().path()).unwrap() as usize;
