@@ -24,8 +24,8 @@ fn version(nth: u64) -> Value {
 }
 
 fn publish(test: &mut TestStore, event: &Value) {
-    let admitted = test.admitter().admit(vec![verified(event)], Timestamp(NOW)).unwrap();
-    test.committer().commit_via_journal(vec![admitted.pending]).unwrap();
+    let admitted = test.admitter().admit(vec![verified(event)], Timestamp(NOW)).expect("admission");
+    test.committer().commit_via_journal(vec![admitted.pending]).expect("a commit");
 }
 
 /// Note 0 is in the data file, and notes 1 to 4 are on these pages of the journal.
@@ -43,15 +43,15 @@ fn killed() -> TestStore {
 }
 
 fn has(test: &TestStore, file: &str, nth: u64) -> bool {
-    let (bytes, text) = (fs::read(test.dir().join(file)).unwrap(), format!("note {nth}!"));
+    let (bytes, text) = (fs::read(test.dir().join(file)).expect("a file"), format!("note {nth}!"));
     bytes.windows(text.len()).any(|window| window == text.as_bytes())
 }
 
 fn repaired(test: &TestStore) -> (u64, Option<u64>) {
-    let (source, out) = (RepairSource::open(test.dir()).unwrap(), temp_dir());
+    let (source, out) = (RepairSource::open(test.dir()).expect("a store"), temp_dir());
     let report = source.repair(out.path(), Options::default(), Timestamp(NOW), &mut |_| {});
-    let events = report.unwrap().events;
-    let (store, ..) = open(out.path(), Options::default()).unwrap();
+    let events = report.expect("a repair").events;
+    let (store, ..) = open(out.path(), Options::default()).expect("the new store");
     assert_eq!(visible_ids(&store, NOW).len() as u64, events.kept);
     (events.kept, events.lost)
 }
