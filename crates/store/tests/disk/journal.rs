@@ -12,7 +12,7 @@ use zeolite_store::{
 };
 use zeolite_testkit::{Factory, OracleStore, TestRng, Universe, eventually, for_seeds, temp_dir};
 
-use crate::power_cut::{image_after, options, store_with};
+use crate::power_cut::{self, image_after, store_with};
 use crate::simulated::{Disk, DiskOp, Fault, JournalOp};
 use crate::test_store::{sets::assert_sets, verified, visible_ids};
 
@@ -22,6 +22,11 @@ type Opened = (Store, Admitter, Committer);
 
 /// The log's events with their seqs, and the ids that a query finds.
 type Contents = (Vec<(Seq, EventId)>, Vec<String>);
+
+/// Replacements are journaled only without an archive.
+fn options(rng: &mut TestRng) -> Options {
+    Options { archive: rng.random_bool(0.2), ..power_cut::options(rng) }
+}
 
 fn contents(store: &Store) -> Contents {
     let mut log = Vec::new();
