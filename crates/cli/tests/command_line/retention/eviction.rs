@@ -242,6 +242,31 @@ fn flood_through_a_mirror_leaves_three_quarters_and_is_not_fetched_again_after_a
 }
 
 #[test]
+fn mirror_whose_load_began_in_an_empty_store_spares_a_later_import() {
+    let dir = test_dir();
+    let upstream = dir.serve("upstream");
+    dir.write("mirror.toml", format!("[[mirror]]\nname = 'up'\nurl = '{}'", upstream.url));
+    let relay = dir.serve(&format!("db --config mirror.toml {LIMIT}"));
+    relay.await_metric(r#"zeolite_mirror_live{mirror="up"}"#, 1);
+    eventually("the initial sync has ended", || {
+        let saved = std::fs::read_to_string(dir.path("db/loads.json"));
+        saved.is_ok_and(|saved| saved.contains(r#""request":null"#))
+    });
+    let flood = flood_events(&json!([]), |_| now());
+    upstream.client().publish(&flood[0]);
+    eventually("the load has begun", || count_stored(&dir, "db", &flood) == 1);
+
+    let history = history_events(400);
+    dir.write_lines("history", &history);
+    dir.ok("import history --db db");
+    upstream.client().publish_all(&flood[1..]);
+    relay.await_metric(r#"zeolite_mirror_events_total{mirror="up",outcome="received"}"#, 260);
+    await_problem(&dir, "size_limit_too_low");
+    await_under_limit(&relay);
+    assert!(count_stored(&dir, "db", &history) >= 290);
+}
+
+#[test]
 fn flood_of_gift_wraps_spread_over_all_users_leaves_half_of_the_history() {
     let (dir, history) = store_with_history();
     let relay = dir.serve(&format!("db {LIMIT}"));

@@ -150,6 +150,14 @@ impl State {
         (entry, Room { history, bytes_max: *bytes_max, free_bytes: *free_bytes, now })
     }
 
+    /// What this source and all mirrors have offered in loads that began in an empty store.
+    fn offered_to_empty_store(&self, source: &LoadSource) -> u64 {
+        let counts = |key: &String| *key == source.key || !key.starts_with(IMPORT_PREFIX);
+        let entries = self.saved.sources.iter().filter(|(key, _)| counts(key));
+        let loads = entries.filter_map(|(_, entry)| entry.account.load.as_ref());
+        loads.filter(|load| load.protects_nothing()).map(|load| load.offered_bytes).sum()
+    }
+
     /// Makes the loads that began together share one allowance, as those of several new mirrors do.
     fn charge_others(&mut self, source: &LoadSource, cost: &Cost, operation: fn(u64, u64) -> u64) {
         let began_at = |entry: &Entry| {
@@ -250,7 +258,10 @@ impl Loads {
             state.free_bytes = free_bytes;
         }
 
+        let explained = state.offered_to_empty_store(source) + bytes_max / SLACK_DIVISOR;
         let load = &mut state.account_of(source, at).0.account.load;
+        // A load that began in an empty store would not protect the history that has arrived since.
+        load.take_if(|load| load.protects_nothing() && used_bytes > load.held_bytes + explained);
         // The upstream may have been down since the load began.
         load.take_if(|load| load.offered_bytes == 0 && at > load.began_at + SAMPLE_AGE_S_MAX);
         let may_begin_load = load.is_none();

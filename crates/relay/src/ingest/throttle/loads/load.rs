@@ -81,6 +81,10 @@ impl Load {
         }
     }
 
+    pub(super) fn protects_nothing(&self) -> bool {
+        self.protected_since.is_none()
+    }
+
     pub(super) fn cost(&self, write: &Write, free_bytes: u64) -> Cost {
         if write.is_never_evicted {
             return Cost { never_evicted: write.bytes, ..Cost::default() };
