@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 53] = [
+const REGRESSION_SEEDS: [u64; 54] = [
     40,
     39_555_266,
     200_550_122,
