@@ -14,8 +14,9 @@ use crate::options::Durability;
 
 impl Committer {
     /// Like [`Self::commit`], but with a single flush if the batches are small and only add or
-    /// replace events. Those go to the journal, and stay in memory until the next [`Self::commit`] folds them into the
-    /// data file. Call that every second or so, and [`Self::close_journal`] at the end.
+    /// replace events. Those go to the journal, and stay in memory until the next [`Self::commit`]
+    /// folds them into the data file. Call that every second or so, and [`Self::close_journal`] at
+    /// the end.
     pub fn commit_via_journal(&mut self, batches: Vec<PendingBatch>) -> Result<(), CommitError> {
         let batches: Vec<_> = batches.into_iter().map(|pending| pending.0).collect();
         let is_eligible = self.may_journal(&batches);
