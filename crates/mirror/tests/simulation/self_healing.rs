@@ -24,7 +24,7 @@ const DAY_S: u64 = 86_400;
 const DAY: Duration = Duration::from_secs(DAY_S);
 
 /// Seeds that have exposed a bug.
-const REGRESSION_SEEDS: [u64; 6] = [14, 97, 176, 261, 2_487_812_654, 2_310_615_225];
+const REGRESSION_SEEDS: [u64; 7] = [14, 97, 176, 261, 2_001_742_853, 2_487_812_654, 2_310_615_225];
 
 /// Notes, reactions, rare kinds, deletions, and competing versions of profiles and articles. Some
 /// expire, but all before `calm_day`.
@@ -128,7 +128,7 @@ fn daily_runs_give_what_a_mirror_without_sync_state_would() {
 
 #[test]
 fn daily_runs_heal_all_but_a_flood_that_the_upstream_keeps_for_months() {
-    for_seeds(10, |rng| {
+    for_seeds_including(&[2_492_941_195], 10, |rng| {
         let flood = flood(60, *[DAY_S, 90 * DAY_S].choose(rng).expect("two"));
         check_healing(&flood, change_under_a_size_limit, rng);
     });

@@ -104,13 +104,17 @@ impl Machine {
         self.missed_live = None;
         self.transfers.ledger.losses.begin_catch_up();
         self.into.iter_mut().for_each(|into| into.read_back.clear());
-        self.duplicates_before = self.transfers.counts.duplicate;
+        self.duplicates_before = self.duplicates();
         self.evidence.forget(Cause::PrivateKinds);
         if !self.peer.is_logged_in() {
             self.evidence.add(Observation::Anonymous);
         }
         let (catch_up, mut ctx) = self.context();
         catch_up.begin(trigger, &mut ctx);
+    }
+
+    fn duplicates(&self) -> u64 {
+        self.transfers.counts.duplicate + self.transfers.counts.accepted_duplicate
     }
 
     /// Cancels the running catch-up and schedules a new one.
@@ -150,7 +154,9 @@ impl Machine {
         }
         self.peer.client.take_trouble();
         self.progress.trouble = Some(end.to_string());
-        self.schedule.record_failure(now, self.transfers.counts.duplicate - self.duplicates_before);
+        let has_empty_answers = self.evidence.count(Cause::EmptyAnswers) > 0;
+        let duplicates = self.duplicates() - self.duplicates_before;
+        self.schedule.record_failure(now, duplicates, has_empty_answers);
         // If only some kinds are rejected, reconnecting would just interrupt the others.
         let is_served_in_part = self.peer.is_logged_in()
             && self.progress.findings.iter().any(|finding| finding.cause == Cause::RefusedKinds);

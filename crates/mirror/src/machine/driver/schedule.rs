@@ -8,7 +8,10 @@ use zeolite_client::BACKOFF_MAX;
 const RETRY_MIN: Duration = Duration::from_secs(5);
 const RETRY_MAX: Duration = Duration::from_secs(600);
 
-/// The retry delay per duplicate that an incomplete catch-up downloaded, and its cap. This limits
+/// The maximum backoff while the upstream returns no events, since each retry reads its whole history.
+const EMPTY_RETRY_MAX: Duration = Duration::from_secs(3600);
+
+/// The retry delay per duplicate that an incomplete catch-up transferred, and its cap. This limits
 /// an upstream that can never be fully synced to an average of 10 duplicates per second.
 const DELAY_PER_DUPLICATE: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -95,10 +98,16 @@ impl Schedule {
         self.set_timer(now, wait);
     }
 
-    /// Schedules a retry. `duplicates` is the number of downloaded events that were already stored.
-    pub(in crate::machine) fn record_failure(&mut self, now: Duration, duplicates: u64) {
+    /// Schedules a retry. `duplicates` is the number of transferred events that the receiver already had.
+    pub(in crate::machine) fn record_failure(
+        &mut self,
+        now: Duration,
+        duplicates: u64,
+        has_empty_answers: bool,
+    ) {
+        let retry_max = if has_empty_answers { EMPTY_RETRY_MAX } else { RETRY_MAX };
         let retry =
-            (RETRY_MIN * (1 << self.failures.min(10))).min(RETRY_MAX).min(self.audit_interval);
+            (RETRY_MIN * (1 << self.failures.min(10))).min(retry_max).min(self.audit_interval);
         let delay = DELAY_PER_DUPLICATE.saturating_mul(duplicates.try_into().unwrap_or(u32::MAX));
         self.failures += 1;
         self.set_timer(now, retry.max(delay.min(DELAY_MAX)));
