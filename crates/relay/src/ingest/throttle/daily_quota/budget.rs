@@ -32,6 +32,11 @@ const SHARE_DIVISOR: u64 = 600;
 /// that it may spend if that is more.
 const ORDINARY_DAY_BYTES: f64 = 49_152.0;
 
+/// A flood can leave a share smaller than one event. Once nothing has been rejected for a while, a share
+/// is at least a few events.
+const CALM_SHARE_BYTES: u64 = 4_096;
+const CALM_AFTER_S: u64 = 1_800;
+
 /// The size of [`RecentBytes`], 1 MiB in all. One sender in two million collides in every row with a
 /// flood of 600 keys from 300 addresses.
 const COUNTERS: usize = 1 << 15;
@@ -221,6 +226,8 @@ impl Budget {
         let fraction_left =
             of_own.max(available as f64 / reserves[..=rank].iter().sum::<u64>() as f64);
         let share_min = (ORDINARY_DAY_BYTES * fraction_left.powi(2)) as u64;
+        let is_calm = self.at.saturating_sub(self.rejected.last_at) >= CALM_AFTER_S;
+        let share_min = share_min.max(if is_calm { CALM_SHARE_BYTES } else { 0 });
         let share = (available / SHARE_DIVISOR).max(share_min);
         // A message's party is its recipient, who has no say in how much arrives.
         let by_author = if write.is_message { 0 } else { self.recent.get(write.party) };
