@@ -189,13 +189,15 @@ pub(crate) struct AddressTombstone {
 }
 
 impl AddressTombstone {
+    pub(crate) const BYTES: usize = 41;
+
     pub(crate) fn covers(&self, version: &Version) -> bool {
         !version.is_newer_than(&self.through)
     }
 
     /// Encodes as: time, 8 bytes | id, 32 bytes | `is_obsolete`, 1 byte.
-    pub(crate) fn to_bytes(self) -> [u8; 41] {
-        let mut bytes = [0; 41];
+    pub(crate) fn to_bytes(self) -> [u8; Self::BYTES] {
+        let mut bytes = [0; Self::BYTES];
         bytes[..8].copy_from_slice(&self.through.time.0.to_be_bytes());
         bytes[8..40].copy_from_slice(&self.through.id.0);
         bytes[40] = self.is_obsolete.into();

@@ -1,7 +1,8 @@
 //! The format of the write-ahead journal, and its reader. `write/journal.rs` writes it.
 //!
-//! The journal holds the acknowledged events that are not in LMDB yet, and the seqs of the versions
-//! that they replace. A replay therefore makes no decisions. Every other change goes straight to LMDB.
+//! The journal holds the acknowledged events that are not in LMDB yet, with the seqs of the events that
+//! they replace or delete, and their tombstones. A replay therefore makes no decisions. Every other change
+//! goes straight to LMDB.
 //!
 //! ```text
 //! page      0        1           2     3     4           5
@@ -22,12 +23,16 @@ use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
 use heed::RoTxn;
-use zeolite_proto::{Event, EventRef, Seq};
+use zeolite_proto::{Event, EventRef, Kind, Seq};
 
+use crate::deletion::AddressTombstone;
 use crate::error::JournalDamage;
 use crate::limits::{JOURNAL_BYTES, PAGE_BYTES};
 use crate::tables::Tables;
+use crate::tables::keys::ADDRESS_KEY_BYTES;
 use crate::tables::meta::{JOURNAL, LAST_SEQ};
+use crate::tables::new_tombstones::NewTombstones;
+use crate::tables::tombstone_pins::{Pin, TombstoneRef};
 
 /// The write-ahead journal in a store's directory. It exists while a relay runs, and after a crash.
 pub const JOURNAL_FILE: &str = "data.journal";
@@ -53,18 +58,20 @@ impl Position {
     }
 }
 
-/// What one or more entries do to the log.
+/// What one or more entries do to the store.
 #[derive(Default)]
 pub(crate) struct Changes {
     /// In seq order.
     pub(crate) events: Vec<(Seq, Event)>,
-    /// The events that these replace, which may be among them.
-    pub(crate) replaced: Vec<Seq>,
+    /// The events that these replace or delete, which may be among them.
+    pub(crate) removed: Vec<Seq>,
+    /// Empty unless `events` has a deletion request.
+    pub(crate) tombstones: NewTombstones,
 }
 
 /// Replaces the contents of `pages` with an entry that continues from `position`.
 pub(crate) fn encode(position: Position, changes: &Changes, pages: &mut Vec<u8>) {
-    let Changes { events, replaced } = changes;
+    let Changes { events, removed, tombstones } = changes;
     pages.clear();
     pages.extend(position.id.to_be_bytes());
     pages.extend(position.last_seq.0.to_be_bytes());
@@ -75,16 +82,53 @@ pub(crate) fn encode(position: Position, changes: &Changes, pages: &mut Vec<u8>)
         pages.extend((record.len() as u32).to_be_bytes());
         pages.extend_from_slice(record);
     }
-    pages.extend((replaced.len() as u32).to_be_bytes());
-    pages.extend(replaced.iter().flat_map(|seq| seq.0.to_be_bytes()));
+    push_list(pages, removed.iter().map(|seq| seq.0.to_be_bytes()));
+    if events.iter().any(|(_, event)| event.view().kind() == Kind::DELETION) {
+        let addresses = tombstones.addresses.iter();
+        push_list(pages, tombstones.events.iter());
+        push_list(pages, addresses.map(|(key, it)| [&key[..], &it.to_bytes()].concat()));
+        push_list(pages, tombstones.pins.iter().map(Pin::key));
+        push_list(pages, tombstones.permanent.iter().map(|tombstone| tombstone.0));
+    }
     let checksum = crc32fast::hash(pages);
     pages.extend(checksum.to_le_bytes());
     pages.resize(pages.len().next_multiple_of(PAGE_BYTES), 0);
 }
 
+/// Appends a count, and that many items of equal length.
+fn push_list(pages: &mut Vec<u8>, items: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) {
+    pages.extend((items.len() as u32).to_be_bytes());
+    items.for_each(|item| pages.extend_from_slice(item.as_ref()));
+}
+
+/// The reverse of [`push_list`].
+fn take_list<'a, const N: usize>(bytes: &mut &'a [u8]) -> Option<&'a [[u8; N]]> {
+    let (count, rest) = bytes.split_first_chunk()?;
+    let items = rest.as_chunks().0.get(..u32::from_be_bytes(*count) as usize)?;
+    *bytes = &rest[size_of_val(items)..];
+    Some(items)
+}
+
+fn take_tombstones(bytes: &mut &[u8]) -> Option<NewTombstones> {
+    let address = |row: &[u8; ADDRESS_KEY_BYTES + AddressTombstone::BYTES]| {
+        let (key, value) = row.split_first_chunk()?;
+        Some((*key, AddressTombstone::from_bytes(value)?))
+    };
+    Some(NewTombstones {
+        events: take_list(bytes)?.iter().copied().collect(),
+        addresses: take_list(bytes)?.iter().map(address).collect::<Option<_>>()?,
+        pins: take_list::<64>(bytes)?
+            .iter()
+            .map(|key| Pin::from_key(key))
+            .collect::<Option<_>>()?,
+        permanent: take_list(bytes)?.iter().copied().map(TombstoneRef).collect(),
+    })
+}
+
 struct Entry<'a> {
     events: Vec<(Seq, EventRef<'a>)>,
-    replaced: &'a [[u8; 8]],
+    removed: &'a [[u8; 8]],
+    tombstones: NewTombstones,
     pages: usize,
 }
 
@@ -107,14 +151,15 @@ fn decode(bytes: &[u8]) -> Option<Entry<'_>> {
         last_seq = Some(Seq(u64::from_be_bytes(*seq))).filter(|seq| *seq > last_seq)?;
         events.push((last_seq, EventRef::new(record).ok()?));
     }
-    let (count, rest) = rest.split_first_chunk()?;
-    let replaced = rest.as_chunks().0.get(..u32::from_be_bytes(*count) as usize)?;
-    let rest = &rest[size_of_val(replaced)..];
+    let removed = take_list(&mut rest)?;
+    let has_request = events.iter().any(|(_, event)| event.kind() == Kind::DELETION);
+    let tombstones =
+        if has_request { take_tombstones(&mut rest)? } else { NewTombstones::default() };
     let checked = &bytes[..bytes.len() - rest.len()];
     let checksum: &[u8; 4] = rest.first_chunk()?;
     let pages = (checked.len() + checksum.len()).div_ceil(PAGE_BYTES);
     let is_intact = *checksum == crc32fast::hash(checked).to_le_bytes();
-    is_intact.then_some(Entry { events, replaced, pages })
+    is_intact.then_some(Entry { events, removed, tombstones, pages })
 }
 
 /// What a journal adds to the log.
@@ -128,8 +173,8 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    pub(crate) fn replaces(&self, seq: Seq) -> bool {
-        self.changes.replaced.binary_search(&seq).is_ok()
+    pub(crate) fn removes(&self, seq: Seq) -> bool {
+        self.changes.removed.binary_search(&seq).is_ok()
     }
 }
 
@@ -171,16 +216,17 @@ impl Image {
             page += entry.pages;
             let events = entry.events.into_iter().map(|(seq, it)| (seq, Event::from_stored(it)));
             if found.last_seq == last_seq {
-                let Changes { events: all, replaced } = &mut tail.changes;
+                let Changes { events: all, removed, tombstones } = &mut tail.changes;
                 all.extend(events);
-                replaced.extend(entry.replaced.iter().map(|seq| Seq(u64::from_be_bytes(*seq))));
+                removed.extend(entry.removed.iter().map(|seq| Seq(u64::from_be_bytes(*seq))));
+                tombstones.extend(&entry.tombstones);
                 last_seq = all.last().map_or(last_seq, |(seq, _)| *seq);
             } else {
                 tail.damage.get_or_insert(JournalDamage::Gap(last_seq));
                 tail.stranded.extend(events.map(|(_, event)| event));
             }
         }
-        tail.changes.replaced.sort_unstable();
+        tail.changes.removed.sort_unstable();
         tail
     }
 }

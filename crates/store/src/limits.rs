@@ -430,13 +430,14 @@ pub(crate) const JOURNAL_BYTES: usize = 256 * PAGE_BYTES;
 pub(crate) const JOURNAL_EVENTS_MAX: usize = 64;
 pub(crate) const JOURNAL_RECORD_BYTES_MAX: usize = 128 << 10;
 
-/// The most versions that one lap of the journal replaces. Each can make the fold copy several pages.
-pub(crate) const JOURNAL_REPLACED_MAX: usize = 128;
+/// The most removed events and tombstone rows in one lap of the journal. Each can make the fold copy
+/// several pages.
+pub(crate) const JOURNAL_REMOVAL_ROWS_MAX: usize = 128;
 
 /// How much a fold can add to the data file. A record may leave half of its page empty, and a removal
-/// copies a leaf and a branch page in each of `log` and `sums`.
+/// copies a leaf and a branch page in each of `log` and `sums`. A tombstone needs no more.
 pub(crate) const JOURNAL_FOLD_BYTES_MAX: usize =
-    2 * JOURNAL_BYTES + JOURNAL_REPLACED_MAX * 4 * PAGE_BYTES;
+    2 * JOURNAL_BYTES + JOURNAL_REMOVAL_ROWS_MAX * 4 * PAGE_BYTES;
 
 /// How long the journal stays closed after an IO error.
 pub(crate) const JOURNAL_RETRY_INTERVAL: Duration = Duration::from_secs(60);

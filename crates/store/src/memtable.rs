@@ -35,6 +35,7 @@ use crate::accumulators::change::Change;
 use crate::deletion::Vanish;
 use crate::limits::RUN_KEYS_MAX;
 use crate::tables::keys::IndexKey;
+use crate::tables::new_tombstones::NewTombstones;
 
 /// A token that each commit replaces. An old token's reference count reveals slow readers.
 pub(crate) type Epoch = Arc<()>;
@@ -85,7 +86,13 @@ pub(crate) enum MemtableLookup<'a> {
 impl Memtable {
     /// Whether this event has a removal that is not in LMDB yet.
     pub(crate) fn removes(&self, seq: Seq) -> bool {
-        self.uncommitted.iter().any(|batch| batch.removes(seq)) || self.journaled.replaces(seq)
+        self.uncommitted.iter().any(|batch| batch.removes(seq)) || self.journaled.removes(seq)
+    }
+
+    /// The tombstones that are not in LMDB yet, newest first.
+    pub(crate) fn new_tombstones(&self) -> impl Iterator<Item = &NewTombstones> {
+        let uncommitted = self.uncommitted.iter().rev().map(|batch| &batch.tombstones);
+        uncommitted.chain([&*self.journaled.tombstones])
     }
 
     pub(crate) fn find(&self, seq: Seq) -> MemtableLookup<'_> {

@@ -32,6 +32,7 @@ pub(crate) mod log;
 pub(crate) mod map;
 pub(crate) mod map_size;
 pub(crate) mod meta;
+pub(crate) mod new_tombstones;
 pub(crate) mod page;
 pub(crate) mod read_ahead;
 pub(crate) mod removed;

@@ -3,6 +3,7 @@ use zeolite_proto::EventParser;
 use zeolite_testkit::{Factory, TestRng, for_seeds};
 
 use super::*;
+use crate::deletion::Version;
 
 const START: Position = Position { id: 7, last_seq: Seq(10) };
 
@@ -15,12 +16,14 @@ fn journal(rng: &mut TestRng) -> (Vec<u8>, Vec<(Seq, Event)>, usize) {
         let mut seq = position.last_seq;
         let mut event = |_| {
             seq.0 += rng.random_range(1..3);
-            let json = factory.note(0, seq.0, &"x".repeat(rng.random_range(0..5_000)));
-            (seq, EventParser::new().parse(&json.to_string()).unwrap())
+            let draft = factory.draft(0).kind([1, 1, 5][rng.random_range(0..3)]).at(seq.0);
+            let json = draft.content(&"x".repeat(rng.random_range(0..5_000))).json();
+            (seq, EventParser::new().parse(&json).unwrap())
         };
         let events: Vec<_> = (0..entries_left).map(&mut event).collect();
-        let replaced = events.iter().map(|(seq, _)| Seq(seq.0 - 10)).collect();
-        encode(position, &Changes { events: events.clone(), replaced }, &mut pages);
+        let removed = events.iter().map(|(seq, _)| Seq(seq.0 - 10)).collect();
+        let changes = Changes { events: events.clone(), removed, tombstones: tombstones(&events) };
+        encode(position, &changes, &mut pages);
         bytes.extend(&pages);
         position.last_seq = seq;
         all.extend(events);
@@ -28,6 +31,29 @@ fn journal(rng: &mut TestRng) -> (Vec<u8>, Vec<(Seq, Event)>, usize) {
     let written = bytes.len();
     bytes.resize(JOURNAL_BYTES, 0);
     (bytes, all, written)
+}
+
+/// One item in each list for every deletion request.
+fn tombstones(events: &[(Seq, Event)]) -> NewTombstones {
+    let mut all = NewTombstones::default();
+    for (seq, event) in events.iter().filter(|(_, event)| event.view().kind() == Kind::DELETION) {
+        let (key, address) = ([seq.0 as u8; _], [seq.0 as u8; _]);
+        let through = Version::of(event.view());
+        all.events.insert(key);
+        all.addresses.insert(address, AddressTombstone { through, is_obsolete: false });
+        all.pins.push(Pin { tombstone: TombstoneRef::of_event(&key), request: [7; _] });
+        all.permanent.push(TombstoneRef::of_address(&address));
+    }
+    all
+}
+
+fn rows(tombstones: &NewTombstones) -> Vec<Vec<u8>> {
+    let NewTombstones { events, addresses, pins, permanent } = tombstones;
+    let mut rows: Vec<_> = events.iter().map(|key| key.to_vec()).collect();
+    rows.extend(addresses.iter().flat_map(|(key, it)| [key.to_vec(), it.to_bytes().to_vec()]));
+    rows.extend(pins.iter().map(Pin::key));
+    rows.extend(permanent.iter().map(|it| it.0.to_vec()));
+    rows
 }
 
 fn records(events: &[(Seq, Event)]) -> Vec<(Seq, &[u8])> {
@@ -41,7 +67,8 @@ fn entries_are_read_back_until_a_fold_retires_them() {
         let image = Image(Ok(bytes));
         let tail = image.tail(START);
         assert_eq!((records(&tail.changes.events), tail.damage), (records(&events), None));
-        assert!(events.iter().all(|(seq, _)| tail.replaces(Seq(seq.0 - 10))));
+        assert!(events.iter().all(|(seq, _)| tail.removes(Seq(seq.0 - 10))));
+        assert_eq!(rows(&tail.changes.tombstones), rows(&tombstones(&events)));
         let folded = image.tail(Position { last_seq: events.last().unwrap().0, ..START });
         assert!(folded.changes.events.is_empty() && folded.damage.is_none());
     });
@@ -59,6 +86,7 @@ fn corruption_never_changes_an_event_or_drops_one_silently() {
         }
         let tail = Image(Ok(bytes)).tail(START);
         assert!(records(&events).starts_with(&records(&tail.changes.events)));
+        assert_eq!(rows(&tail.changes.tombstones), rows(&tombstones(&tail.changes.events)));
         assert!(tail.changes.events.len() == events.len() || tail.damage.is_some());
     });
 }

@@ -198,7 +198,7 @@ impl Check<'_, '_> {
                 self.add(Problem::Damaged { seq: *seq, source: error.into() });
             }
         }
-        self.report.events = self.report.events.saturating_sub(journaled.replaced.len() as u64);
+        self.report.events = self.report.events.saturating_sub(journaled.removed.len() as u64);
         Ok(())
     }
 

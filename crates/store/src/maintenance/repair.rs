@@ -100,7 +100,7 @@ impl RepairSource {
         let journal = &self.source.journal;
         let in_log = self.source.rows_of(&["log"]).filter(|_| journal.damage.is_none())?;
         let added = journal.changes.events.len() as u64;
-        Some(in_log.saturating_add(added).saturating_sub(journal.changes.replaced.len() as u64))
+        Some(in_log.saturating_add(added).saturating_sub(journal.changes.removed.len() as u64))
     }
 
     /// Builds a new store in `dir`, and syncs it to disk. Pass the `options` that it will be opened

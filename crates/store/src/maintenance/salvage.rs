@@ -105,7 +105,7 @@ impl<'s> LogSalvage<'s> {
         visit: &mut dyn FnMut(Seq, EventRef<'_>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let journal = &self.source.journal;
-        let mut visit = |seq, event: EventRef<'_>| match journal.replaces(seq) {
+        let mut visit = |seq, event: EventRef<'_>| match journal.removes(seq) {
             true => ControlFlow::Continue(()),
             false => visit(seq, event),
         };
@@ -163,8 +163,8 @@ impl<'s> LogSalvage<'s> {
         if self.lost.is_empty() {
             return ControlFlow::Continue(());
         }
-        let Changes { events, replaced } = &self.source.journal.changes;
-        let seqs = events.iter().map(|(seq, _)| seq).chain(replaced);
+        let Changes { events, removed, .. } = &self.source.journal.changes;
+        let seqs = events.iter().map(|(seq, _)| seq).chain(removed);
         let mut found: FxHashSet<_> = seqs.map(|seq| seq.0).collect();
         for page in (0..file.pages).filter_map(|number| file.page(number)) {
             for node in DataFile::best_effort_nodes(&page) {

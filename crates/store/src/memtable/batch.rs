@@ -1,27 +1,16 @@
 //! A write batch: the changes from one admitter call, waiting to be committed.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use zeolite_proto::{Event, EventId, PubKey, RemovalCause, Seq, Timestamp};
+use zeolite_proto::{Event, EventId, Kind, PubKey, RemovalCause, Seq, Timestamp};
 
 use crate::accumulators::SumItem;
 use crate::accumulators::change::Change;
 use crate::archive::{ArchiveCause, ArchivePart};
-use crate::deletion::AddressTombstone;
-use crate::tables::keys::AddressKey;
+use crate::tables::new_tombstones::NewTombstones;
 use crate::tables::stored_bytes::StoredBytes;
-use crate::tables::tombstone_pins::{OrphanedPins, Pin, TombstoneRef};
-
-/// A key of the `deleted` table: target, 32 bytes | deleter, 32 bytes.
-pub(crate) type TombstoneKey = [u8; 64];
-
-pub(crate) fn tombstone_key(target: &EventId, deleter: &PubKey) -> TombstoneKey {
-    let mut key = [0; 64];
-    key[..32].copy_from_slice(&target.0);
-    key[32..].copy_from_slice(&deleter.0);
-    key
-}
+use crate::tables::tombstone_pins::{OrphanedPins, Pin};
 
 /// A stored event that was removed.
 #[derive(Clone, Copy, Debug)]
@@ -67,11 +56,7 @@ pub(crate) struct Batch {
     pub(crate) archive_wipes: Vec<ArchivePart>,
     /// Updates to the NIP-77 accumulators, sorted by timestamp and id.
     pub(crate) sum_changes: Vec<Change>,
-    pub(crate) tombstones: BTreeSet<TombstoneKey>,
-    pub(crate) address_tombstones: HashMap<AddressKey, AddressTombstone>,
-    /// Links from new provisional tombstones to their deletion requests. The rest are `permanent`.
-    pub(crate) pins: Vec<Pin>,
-    pub(crate) permanent: Vec<TombstoneRef>,
+    pub(crate) tombstones: NewTombstones,
     /// Tombstone pins to delete, because their deletion requests are gone.
     pub(crate) removed_pins: Vec<Pin>,
     /// The updated estimate of orphaned tombstone pins, or `None` if it is unchanged.
@@ -95,20 +80,21 @@ impl Batch {
 
     /// True if committing it would change nothing.
     pub(crate) fn is_empty(&self) -> bool {
-        self.events.is_empty() && self.removed.is_empty() && self.only_adds_or_replaces()
+        self.events.is_empty() && self.fits_journal()
     }
 
-    /// True if it has nothing but new events, and the removal of the versions that they replace.
-    pub(crate) fn only_adds_or_replaces(&self) -> bool {
-        let is_discarded_version = |event: &RemovedEvent| {
-            event.cause == RemovalCause::Replaced && event.archive_as.is_none()
+    /// True if it has nothing but new events, and the replacements and deletions that those cause.
+    pub(crate) fn fits_journal(&self) -> bool {
+        let is_discarded = |event: &RemovedEvent| {
+            matches!(event.cause, RemovalCause::Replaced | RemovalCause::Deleted)
+                && event.archive_as.is_none()
         };
+        let has_request = || self.events.iter().any(|(_, it)| it.view().kind() == Kind::DELETION);
         (self.removed.is_empty() || !self.events.is_empty())
-            && self.removed.iter().all(is_discarded_version)
+            && self.removed.iter().all(is_discarded)
+            && (self.tombstones.is_empty() || has_request())
             && self.archived.is_empty()
             && self.archive_wipes.is_empty()
-            && self.tombstones.is_empty()
-            && self.address_tombstones.is_empty()
             && self.removed_pins.is_empty()
             && self.orphaned_pins.is_none()
             && self.vanished.is_empty()

@@ -11,6 +11,7 @@ use crate::error::ReadError;
 use crate::journal::Changes;
 use crate::options::Options;
 use crate::tables::Tables;
+use crate::tables::new_tombstones::NewTombstones;
 use crate::tables::stored_bytes::{StoredBytes, event_bytes};
 
 /// One fold moves all of them to LMDB, so a transaction sees either all or none. The methods that take
@@ -20,7 +21,8 @@ pub(crate) struct Journaled {
     /// The new events, in seq order. No entry is empty.
     entries: Vec<Arc<[(Seq, Event)]>>,
     /// Sorted. These events may be in the log or in `entries`.
-    pub(crate) replaced: Vec<Seq>,
+    pub(crate) removed: Vec<Seq>,
+    pub(crate) tombstones: Arc<NewTombstones>,
     /// How much the sum of the store's [`event_bytes`] grows.
     pub(crate) growth_bytes: i64,
 }
@@ -29,7 +31,7 @@ impl Journaled {
     /// Returns a copy that also has these later changes.
     pub(crate) fn with(
         &self,
-        Changes { events, replaced }: &Changes,
+        Changes { events, removed, tombstones }: &Changes,
         tables: &Tables,
         txn: &RoTxn<'_>,
     ) -> Result<Self, ReadError> {
@@ -37,11 +39,15 @@ impl Journaled {
         let entry = (!events.is_empty()).then(|| events[..].into());
         let mut all = Self {
             entries: self.entries.iter().cloned().chain(entry).collect(),
-            replaced: [&self.replaced[..], replaced].concat(),
+            removed: [&self.removed[..], removed].concat(),
+            tombstones: Arc::clone(&self.tombstones),
             growth_bytes: self.growth_bytes + added as i64,
         };
-        all.replaced.sort();
-        for seq in replaced {
+        if !tombstones.is_empty() {
+            Arc::make_mut(&mut all.tombstones).extend(tombstones);
+        }
+        all.removed.sort();
+        for seq in removed {
             all.growth_bytes -= all.read(tables, txn, *seq)?.map_or(0, event_bytes) as i64;
         }
         Ok(all)
@@ -55,13 +61,13 @@ impl Journaled {
         self.entries.last()?.last().map(|(seq, _)| *seq)
     }
 
-    /// The new events, including any that have been replaced since.
+    /// The new events, including any that have been removed since.
     pub(crate) fn events(&self) -> impl Iterator<Item = &(Seq, Event)> {
         self.entries.iter().flat_map(|entry| entry.iter())
     }
 
-    pub(crate) fn replaces(&self, seq: Seq) -> bool {
-        self.replaced.binary_search(&seq).is_ok()
+    pub(crate) fn removes(&self, seq: Seq) -> bool {
+        self.removed.binary_search(&seq).is_ok()
     }
 
     pub(crate) fn find(&self, seq: Seq) -> Option<&Event> {
@@ -90,16 +96,16 @@ impl Journaled {
         }
     }
 
-    pub(crate) fn replaced_events<'a>(
+    pub(crate) fn removed_events<'a>(
         &'a self,
         tables: &Tables,
         txn: &'a RoTxn<'_>,
     ) -> Result<Vec<(Seq, EventRef<'a>)>, ReadError> {
         let read = |seq: &Seq| self.read(tables, txn, *seq).map(|it| Some((*seq, it?))).transpose();
-        self.replaced.iter().filter_map(read).collect()
+        self.removed.iter().filter_map(read).collect()
     }
 
-    /// The NIP-77 accumulators' changes for the replaced events up to `through`, sorted by key.
+    /// The NIP-77 accumulators' changes for the removed events up to `through`, sorted by key.
     pub(crate) fn sum_removals(
         &self,
         tables: &Tables,
@@ -108,7 +114,7 @@ impl Journaled {
         through: Seq,
     ) -> Result<Vec<Change>, ReadError> {
         let mut changes = Vec::new();
-        for (_, event) in self.replaced_events(tables, txn)?.iter().filter(|it| it.0 <= through) {
+        for (_, event) in self.removed_events(tables, txn)?.iter().filter(|it| it.0 <= through) {
             let is_private = options.is_private(event.kind());
             changes.push(Change::removal(SumItem { key: ItemKey::of(*event), is_private }));
         }
@@ -116,7 +122,7 @@ impl Journaled {
         Ok(changes)
     }
 
-    /// Applies the changes to the log and to `stored_bytes`. The caller must update `last_seq`, and apply
+    /// Applies the changes to the tables and to `stored_bytes`. The caller must update `last_seq`, and apply
     /// [`Self::sum_removals`] to the `sums` table.
     pub(crate) fn fold(
         &self,
@@ -130,9 +136,9 @@ impl Journaled {
             tables.append_event(txn, *seq, event.view(), &mut value)?;
             stored_bytes.add(StoredBytes::of(event.view(), exempt));
         }
-        for seq in &self.replaced {
+        for seq in &self.removed {
             stored_bytes.subtract(tables.remove_event(txn, *seq, exempt)?.unwrap_or_default());
         }
-        Ok(())
+        Ok(self.tombstones.write(tables, txn)?)
     }
 }

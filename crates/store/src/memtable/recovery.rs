@@ -111,8 +111,8 @@ pub(crate) fn rebuild_memtable(
         }
         let sums =
             accumulators::table::load(tables, txn, keys, options, meta.indexed_through, tail)?;
-        let replaced = journaled.sum_removals(tables, txn, options, memtable.last_seq)?;
-        memtable.sums = Arc::new(sums.changed_without_splits(&replaced));
+        let removed = journaled.sum_removals(tables, txn, options, memtable.last_seq)?;
+        memtable.sums = Arc::new(sums.changed_without_splits(&removed));
     }
     Ok(memtable)
 }

@@ -74,7 +74,7 @@ impl Store {
         let mut bytes = StoredBytes::default();
         for seq in seqs {
             let visible = snapshot.unless_damaged(snapshot.get(seq))?;
-            let is_freed = snapshot.memtable.journaled.replaces(seq);
+            let is_freed = snapshot.memtable.journaled.removes(seq);
             if is_freed || visible.is_some_and(|event| !event.is_expired(now)) {
                 continue;
             }

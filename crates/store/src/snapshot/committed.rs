@@ -18,7 +18,7 @@ impl Store {
         let in_log = self.0.tables.log.entries(&snapshot.txn)?;
         let Some(journaled) = snapshot.journaled()? else { return Ok(in_log) };
         let added = journaled.events().count() as u64;
-        Ok((in_log + added).saturating_sub(journaled.replaced.len() as u64))
+        Ok((in_log + added).saturating_sub(journaled.removed.len() as u64))
     }
 
     /// The sum of [`event_bytes`](crate::event_bytes) over all committed events. Excludes free pages
@@ -38,7 +38,7 @@ impl Store {
         for (_, event) in journaled.events() {
             bytes.add(StoredBytes::of(event.view(), Some(exempt)));
         }
-        for (_, event) in journaled.replaced_events(&self.0.tables, &snapshot.txn)? {
+        for (_, event) in journaled.removed_events(&self.0.tables, &snapshot.txn)? {
             bytes.subtract(StoredBytes::of(event, Some(exempt)));
         }
         Ok(bytes.exempt)

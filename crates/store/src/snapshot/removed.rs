@@ -16,7 +16,7 @@ impl Snapshot<'_> {
     /// The set of removed events, including uncommitted removals.
     pub(crate) fn removed(&self) -> RemovedEvents<'_> {
         let uncommitted = self.memtable.uncommitted.iter().flat_map(|batch| batch.removed.iter());
-        let journaled = self.memtable.journaled.replaced.iter().copied();
+        let journaled = self.memtable.journaled.removed.iter().copied();
         RemovedEvents {
             committed: Removed::new(&self.inner.tables, &self.txn),
             others: uncommitted.map(|event| event.seq).chain(journaled).collect(),

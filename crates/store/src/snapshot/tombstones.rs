@@ -11,11 +11,11 @@ use crate::deletion::{
 };
 use crate::error::ReadError;
 use crate::limits::{ADDRESS_PROBE_KEYS, LEGACY_TOMBSTONE_READS_MAX};
-use crate::memtable::batch::{TombstoneKey, tombstone_key};
 use crate::memtable::run::MemtableEntry;
 use crate::op_counters::Step;
 use crate::tables::id_filter::IdFilter;
 use crate::tables::keys::{AddressKey, IndexKey};
+use crate::tables::new_tombstones::{TombstoneKey, tombstone_key};
 use crate::tables::runs::RunMerger;
 
 impl Snapshot<'_> {
@@ -53,12 +53,7 @@ impl Snapshot<'_> {
         deleters: &[PubKey],
     ) -> Result<bool, ReadError> {
         Step::Lookup.count(1);
-        if self
-            .memtable
-            .uncommitted
-            .iter()
-            .any(|batch| has_tombstone(&batch.tombstones, id, deleters))
-        {
+        if self.memtable.new_tombstones().any(|new| has_tombstone(&new.events, id, deleters)) {
             return Ok(true);
         }
         let table = &self.inner.tables.deleted;
@@ -81,8 +76,7 @@ impl Snapshot<'_> {
         address: &Address,
     ) -> Result<Option<AddressTombstone>, ReadError> {
         Step::Lookup.count(1);
-        let mut uncommitted = self.memtable.uncommitted.iter().rev();
-        if let Some(found) = uncommitted.find_map(|batch| batch.address_tombstones.get(key)) {
+        if let Some(found) = self.memtable.new_tombstones().find_map(|new| new.addresses.get(key)) {
             return Ok(Some(*found));
         }
         let table = &self.inner.tables.deleted_address;

@@ -69,7 +69,7 @@ impl OrphanedPins {
 
 /// Identifies a tombstone. All of its pins start with these bytes.
 #[derive(Clone, Copy)]
-pub(crate) struct TombstoneRef([u8; PREFIX_AND_MARKER_BYTES]);
+pub(crate) struct TombstoneRef(pub(crate) [u8; PREFIX_AND_MARKER_BYTES]);
 
 impl TombstoneRef {
     pub(crate) fn of_event(key: &[u8; 64]) -> Self {

@@ -271,7 +271,7 @@ impl Admitter {
         let mut expiry_cursor = draft.expiry_cursor;
         let mut batch = draft.finish(self.next_number);
         self.tombstones.load(&snapshot, TOMBSTONES_LOADED_PER_EVENT * outcomes.len())?;
-        self.tombstones.add(&batch);
+        self.tombstones.add(&batch.tombstones);
         inner.has_tombstone_filter.store(self.tombstones.is_loaded(), Ordering::Relaxed);
         batch.orphaned_pins = orphaned_pins;
         batch.rollbacks = self.rollback.count;

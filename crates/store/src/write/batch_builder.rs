@@ -20,11 +20,12 @@ use crate::deletion::{
 };
 use crate::error::ReadError;
 use crate::limits::{DELETION_TARGET_COST, REFILL_KEYS_MAX, REMOVAL_COST_OF_EVENT};
-use crate::memtable::batch::{Batch, RemovedEvent, tombstone_key};
+use crate::memtable::batch::{Batch, RemovedEvent};
 use crate::op_counters::Step;
 use crate::snapshot::Snapshot;
 use crate::snapshot::tombstones::{has_tombstone, newest_vanish};
 use crate::tables::keys::{Classes, FIVE_BYTES_MAX, IndexKey};
+use crate::tables::new_tombstones::tombstone_key;
 use crate::tables::tombstone_pins::{
     OrphanedPins, Pin, TombstoneRef, request_prefix, target_count,
 };
@@ -197,7 +198,7 @@ impl<'a> BatchBuilder<'a> {
             for target in targets(view) {
                 match target {
                     Target::Event(id) => {
-                        self.changes.tombstones.insert(tombstone_key(&id, &view.pubkey()));
+                        self.changes.tombstones.events.insert(tombstone_key(&id, &view.pubkey()));
                     }
                     Target::Address(address) => {
                         let through = Version::newest_at(view.created_at());
@@ -339,7 +340,7 @@ impl<'a> BatchBuilder<'a> {
         request: Option<EventId>,
     ) -> Result<(), ReadError> {
         let key = tombstone_key(id, deleter);
-        self.changes.tombstones.insert(key);
+        self.changes.tombstones.events.insert(key);
         let has_removed = self.remove_target(id, deleter, now)?;
         self.pin(TombstoneRef::of_event(&key), request.filter(|_| !has_removed));
         Ok(())
@@ -405,7 +406,7 @@ impl<'a> BatchBuilder<'a> {
         if covering.is_none() || request.is_some() {
             let key = self.snapshot.inner.keys.address_key(address);
             let tombstone = covering.unwrap_or(AddressTombstone { through, is_obsolete: false });
-            self.changes.address_tombstones.insert(key, tombstone);
+            self.changes.tombstones.addresses.insert(key, tombstone);
             self.pin(TombstoneRef::of_address(&key), request);
         }
         Ok(())
@@ -414,8 +415,10 @@ impl<'a> BatchBuilder<'a> {
     /// Ties the tombstone's lifetime to a deletion request, or makes it permanent if there is none.
     fn pin(&mut self, tombstone: TombstoneRef, request: Option<EventId>) {
         match request {
-            Some(id) => self.changes.pins.push(Pin { tombstone, request: request_prefix(&id) }),
-            None => self.changes.permanent.push(tombstone),
+            Some(id) => {
+                self.changes.tombstones.pins.push(Pin { tombstone, request: request_prefix(&id) })
+            }
+            None => self.changes.tombstones.permanent.push(tombstone),
         }
     }
 
@@ -597,14 +600,14 @@ fn removal_cost(event: EventRef<'_>) -> usize {
 
 impl Lookups for BatchBuilder<'_> {
     fn is_tombstoned(&self, id: &EventId, deleters: &[PubKey]) -> Result<bool, ReadError> {
-        let is_here = has_tombstone(&self.changes.tombstones, id, deleters);
+        let is_here = has_tombstone(&self.changes.tombstones.events, id, deleters);
         Ok(is_here
             || (self.tombstones.may_contain(id) && self.snapshot.is_tombstoned(id, deleters)?))
     }
 
     fn address_tombstone(&self, address: &Address) -> Result<Option<AddressTombstone>, ReadError> {
         let key = self.snapshot.inner.keys.address_key(address);
-        match self.changes.address_tombstones.get(&key) {
+        match self.changes.tombstones.addresses.get(&key) {
             Some(found) => Ok(Some(*found)),
             None => self.snapshot.address_tombstone(&key, address),
         }

@@ -201,7 +201,7 @@ impl Committer {
             return Err(CommitError::Stopped);
         }
         let removed = batches.iter().flat_map(|batch| batch.removed.iter()).map(|event| event.seq);
-        let removed: Vec<_> = removed.chain(self.journaled.replaced.iter().copied()).collect();
+        let removed: Vec<_> = removed.chain(self.journaled.removed.iter().copied()).collect();
         let result = if lost > 0 {
             Err(CommitError::Stopped)
         } else {
@@ -531,27 +531,14 @@ fn save_totals(inner: &Inner, stored_bytes: StoredBytes, last_seq: Seq) -> Resul
 }
 
 fn write_tombstones(tables: &Tables, txn: &mut RwTxn<'_>, batch: &Batch) -> Result<(), ReadError> {
-    Step::Row.count(batch.tombstones.len() + batch.address_tombstones.len());
-    Step::Row.count(batch.vanished.len() + batch.vanishing.len());
-    Step::Row.count(batch.pins.len() + 2 * batch.removed_pins.len());
+    Step::Row.count(batch.vanished.len() + batch.vanishing.len() + 2 * batch.removed_pins.len());
     for pin in &batch.removed_pins {
         pin.remove(tables, txn)?;
-    }
-    for pin in &batch.pins {
-        pin.insert(tables, txn)?;
-    }
-    for tombstone in &batch.permanent {
-        tombstone.make_permanent(tables, txn)?;
     }
     if let Some(estimate) = batch.orphaned_pins {
         tables.meta.put(txn, ORPHANED_PINS.as_bytes(), &estimate.to_bytes())?;
     }
-    for key in &batch.tombstones {
-        tables.deleted.put(txn, key, &[])?;
-    }
-    for (key, tombstone) in &batch.address_tombstones {
-        tables.deleted_address.put(txn, key, &tombstone.to_bytes())?;
-    }
+    batch.tombstones.write(tables, txn)?;
     for (key, until) in &batch.vanished {
         tables.vanished.put(txn, &key.0, &until.0.to_be_bytes())?;
         archive::wipe_vanished(tables, txn, key, *until)?;

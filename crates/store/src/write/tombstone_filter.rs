@@ -9,9 +9,9 @@ use zeolite_proto::EventId;
 
 use crate::error::ReadError;
 use crate::limits::TOMBSTONE_FILTER_IDS_MAX;
-use crate::memtable::batch::{Batch, TombstoneKey};
 use crate::snapshot::Snapshot;
 use crate::tables::id_filter::{bits, position};
+use crate::tables::new_tombstones::{NewTombstones, TombstoneKey};
 
 /// A Bloom filter of tombstoned ids. Until it is fully loaded, every id is a possible match.
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl TombstoneFilter {
             let capacity = (2 * rows + 1).min(TOMBSTONE_FILTER_IDS_MAX);
             let words = vec![0; bits(capacity).div_ceil(64) as usize];
             *self = Self { capacity, words, next_row: Some([0; _]) };
-            snapshot.memtable.uncommitted.iter().for_each(|batch| self.add(batch));
+            snapshot.memtable.new_tombstones().for_each(|tombstones| self.add(tombstones));
         }
         let Some(next) = self.next_row else { return Ok(()) };
         let range = (Bound::Included(&next[..]), Bound::Unbounded);
@@ -58,9 +58,9 @@ impl TombstoneFilter {
         self.next_row.is_none()
     }
 
-    /// Must be called with every batch.
-    pub(super) fn add(&mut self, batch: &Batch) {
-        batch.tombstones.iter().for_each(|key| self.insert(key));
+    /// Must be called for every batch.
+    pub(super) fn add(&mut self, tombstones: &NewTombstones) {
+        tombstones.events.iter().for_each(|key| self.insert(key));
     }
 
     /// False if no earlier batch has a tombstone for this id.
@@ -105,7 +105,7 @@ mod tests {
             let json = factory.draft(0).kind(5).tag(&["e", &target.to_string()]).json();
             let deletion = Verified::trusted(EventParser::new().parse(&json).unwrap());
             let admitted = admitter.admit(vec![deletion], Timestamp(0)).unwrap();
-            filter.add(&admitted.pending.0);
+            filter.add(&admitted.pending.0.tombstones);
             targets.push(target);
             pending.push(admitted.pending);
             if pending.len() == 30 {

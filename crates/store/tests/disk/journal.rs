@@ -23,7 +23,7 @@ type Opened = (Store, Admitter, Committer);
 /// The log's events with their seqs, and the ids that a query finds.
 type Contents = (Vec<(Seq, EventId)>, Vec<String>);
 
-/// Replacements are journaled only without an archive.
+/// Replacements and deletions are journaled only without an archive.
 fn options(rng: &mut TestRng) -> Options {
     Options { archive: rng.random_bool(0.2), ..power_cut::options(rng) }
 }
@@ -207,6 +207,8 @@ fn lone_event_takes_one_flush_and_a_large_batch_is_written_once() {
     let mut notes = notes(1_200, 100);
     for at in (0..1_000).step_by(10) {
         notes[at] = Factory::unsigned(1).draft(0).kind(0).at(at as u64).build();
+        let target = notes[at + 1]["id"].as_str().unwrap().to_owned();
+        notes[at + 2] = Factory::unsigned(1).draft(0).kind(5).tag(&["e", &target]).build();
     }
     Disk::default().install();
     assert!(notes[..1_000].chunks(1).all(|note| publish(&mut opened, note)));
@@ -223,7 +225,7 @@ fn lone_event_takes_one_flush_and_a_large_batch_is_written_once() {
     Disk::default().install();
     assert!(publish(&mut opened, &notes[1_000..]));
     assert!(Disk::end().journal_ops.is_empty());
-    assert_eq!(visible_ids(&opened.0, NOW).len(), 1_102);
+    assert_eq!(visible_ids(&opened.0, NOW).len(), 1_002);
 }
 
 #[test]

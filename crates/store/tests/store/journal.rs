@@ -1,12 +1,13 @@
 //! What readers, copies and repairs make of the journal of a writer that was killed.
 
 use std::fs;
+use std::path::Path;
 
 use serde_json::{Value, json};
-use zeolite_proto::{Seq, Timestamp};
+use zeolite_proto::{EventRef, Kind, Outcome, Seq, Timestamp};
 use zeolite_store::{
     CopySource, DATA_FILE, JOURNAL_FILE, JournalDamage, LogReader, OpenError, Options,
-    RepairSource, Store, check_store, open, salvage,
+    RepairSource, Store, Writer, check_store, open, salvage,
 };
 use zeolite_testkit::{Factory, temp_dir};
 
@@ -21,6 +22,10 @@ fn note(nth: u64) -> Value {
 
 fn version(nth: u64) -> Value {
     Factory::unsigned(1).draft(0).kind(0).at(nth).content(&format!("note {nth}!")).build()
+}
+
+fn deletion(tags: Value) -> Value {
+    Factory::unsigned(1).draft(0).kind(5).at(NOW).content("note 99!").tags(tags).build()
 }
 
 fn publish(test: &mut TestStore, event: &Value) {
@@ -134,6 +139,44 @@ fn replaced_version_is_gone_everywhere_wherever_it_was_stored() {
     }
 }
 
+/// Checks that the store neither has nor accepts the deleted events.
+fn assert_deleted(dir: &Path, deleted: &[Value]) {
+    let (store, mut admitter, _committer) = open(dir, Options::default()).expect("a store");
+    let events = deleted.iter().map(verified).collect();
+    let outcomes = admitter.admit(events, Timestamp(NOW)).expect("admission").outcomes;
+    assert_eq!(outcomes, vec![Some(Outcome::Deleted); deleted.len()]);
+    assert!(store.check(&mut |_| {}).expect("a check").is_clean());
+}
+
+#[test]
+fn journaled_deletion_holds_in_every_copy_of_the_store() {
+    let list = Factory::unsigned(1).draft(0).kind(10_002).at(1).build();
+    let address = format!("10002:{}:", list["pubkey"].as_str().unwrap());
+    // A folded event, a journaled one, one that never arrived, and an older version of a deleted one.
+    let deleted = [note(0), note(4), note(7), version(9), list];
+    let targets = [note(0), note(4), note(7), version(10)].map(|it| json!(["e", it["id"]]));
+    let mut test = journaling();
+    publish(&mut test, &version(10));
+    publish(&mut test, &deletion(json!([&targets[..], &[json!(["a", address])]].concat())));
+    deleted.iter().for_each(|event| publish(&mut test, event));
+    assert!(!has(&test, DATA_FILE, 99));
+    assert_eq!(test.all(NOW).len(), 4);
+    test.close();
+
+    let [backup, repaired, merged] = [(); 3].map(|()| temp_dir());
+    Store::open_read_only(test.dir()).unwrap().backup(backup.path()).unwrap();
+    let source = RepairSource::open(test.dir()).unwrap();
+    source.repair(repaired.path(), Options::default(), Timestamp(NOW), &mut |_| {}).unwrap();
+    let (target, admitter, committer) = open(merged.path(), Options::default()).unwrap();
+    let mut writer = Writer::new(admitter, committer);
+    let is_wanted = |event: EventRef<'_>| event.kind() != Kind::DELETION;
+    source.merge_into(&target, &mut writer, &is_wanted, Timestamp(NOW), &mut |_| {}).unwrap();
+    drop((source, target, writer));
+    for dir in [test.dir(), backup.path(), repaired.path(), merged.path()] {
+        assert_deleted(dir, &deleted);
+    }
+}
+
 #[test]
 fn replaced_version_is_erased_by_the_fold() {
     let mut test = journaling();
@@ -161,8 +204,8 @@ fn removed_event_is_erased_from_every_lap_and_never_replayed() {
             test.commit(0);
             publish(&mut test, &note(5));
         }
-        let tags = json!([["e", note(4)["id"]]]);
-        publish(&mut test, &Factory::unsigned(1).draft(0).kind(5).tags(tags).build());
+        publish(&mut test, &deletion(json!([["e", note(4)["id"]]])));
+        test.commit(0);
         assert!(!has(&test, JOURNAL_FILE, 4));
         publish(&mut test, &note(6));
         let before = test.all(NOW);

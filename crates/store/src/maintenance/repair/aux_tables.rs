@@ -71,6 +71,9 @@ pub(super) fn copy_rows(
         })?;
         has_all_vanished |= found_all_events && table.name == tables.vanished.name;
     }
+    let mut txn = env.write_txn().map_err(ReadError::from)?;
+    source.journal.changes.tombstones.write(tables, &mut txn).map_err(ReadError::from)?;
+    txn.commit().map_err(ReadError::from)?;
     let archived = copy_archive(source, log, &store, &|_| true)?;
     Ok(Copied { archived, has_all_vanished })
 }

@@ -97,17 +97,19 @@ struct TombstoneImporter<'a> {
 
 impl TombstoneImporter<'_> {
     fn import_keyed_by_id_or_author(&mut self, source: &Source) -> Result<(), WriterError> {
-        source.for_each_row(source.table("deleted"), |node, _| {
-            let Some((id, deleter)) = node.key.split_first_chunk() else { return Ok(()) };
+        let mut import = |key: &[u8]| -> Result<(), WriterError> {
+            let Some((id, deleter)) = key.split_first_chunk() else { return Ok(()) };
             let Ok(deleter) = deleter.try_into().map(PubKey) else { return Ok(()) };
             let id = EventId(*id);
-            if Pin::from_key(node.key).is_some()
+            if Pin::from_key(key).is_some()
                 || self.target.snapshot()?.is_tombstoned(&id, &[deleter])?
             {
                 return Ok(());
             }
             self.push(Tombstone::Event { id, deleter })
-        })?;
+        };
+        source.for_each_row(source.table("deleted"), |node, _| import(node.key))?;
+        source.journal.changes.tombstones.events.iter().try_for_each(|key| import(key))?;
         source.for_each_row(source.table("vanished"), |node, until| {
             let (Ok(author), Ok(until)) = (node.key.try_into(), until.try_into()) else {
                 return Ok(());
@@ -123,19 +125,26 @@ impl TombstoneImporter<'_> {
     fn import_keyed_by_address(&mut self, from: &RepairSource) -> Result<(), WriterError> {
         let (source, Some(keys)) = (&from.source, from.keys()) else { return Ok(()) };
         let mut unresolved: FxHashMap<AddressKey, AddressTombstone> = FxHashMap::default();
-        source.for_each_row(source.table("deleted_address"), |node, value| {
-            let tombstone = AddressTombstone::from_bytes(value).filter(|it| !it.is_obsolete);
-            let (Ok(key), Some(tombstone)) = (node.key.try_into(), tombstone) else {
-                return Ok(());
-            };
-            match address_without_tag(&key).filter(|address| keys.address_key(address) == key) {
+        let mut import =
+            |key: AddressKey, tombstone: AddressTombstone| match address_without_tag(&key)
+                .filter(|address| keys.address_key(address) == key)
+            {
                 Some(address) => self.push(Tombstone::of_versions(address, tombstone.through)),
                 None => {
                     unresolved.insert(key, tombstone);
                     Ok(())
                 }
-            }
+            };
+        source.for_each_row(source.table("deleted_address"), |node, value| {
+            let tombstone = AddressTombstone::from_bytes(value).filter(|it| !it.is_obsolete);
+            let (Ok(key), Some(tombstone)) = (node.key.try_into(), tombstone) else {
+                return Ok(());
+            };
+            import(key, tombstone)
         })?;
+        for (key, tombstone) in &source.journal.changes.tombstones.addresses {
+            import(*key, *tombstone)?;
+        }
         if !unresolved.is_empty() {
             let (through, budget) = (self.target.last_seq(), SliceBudget::UNLIMITED);
             self.target.read_log(Seq::ZERO, through, budget, &mut |_, event| {

@@ -7,14 +7,14 @@ use super::Committer;
 use crate::error::CommitError;
 use crate::journal::Changes;
 use crate::limits::{
-    JOURNAL_EVENTS_MAX, JOURNAL_FOLD_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX, JOURNAL_REPLACED_MAX,
+    JOURNAL_EVENTS_MAX, JOURNAL_FOLD_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX, JOURNAL_REMOVAL_ROWS_MAX,
 };
 use crate::memtable::batch::{Batch, PendingBatch};
 use crate::options::Durability;
 
 impl Committer {
-    /// Like [`Self::commit`], but with a single flush if the batches are small and only add or
-    /// replace events. Those go to the journal, and stay in memory until the next [`Self::commit`]
+    /// Like [`Self::commit`], but with a single flush if the batches are small and only add,
+    /// replace or delete events. Those go to the journal, and stay in memory until the next [`Self::commit`]
     /// folds them into the data file. Call that every second or so, and [`Self::close_journal`] at
     /// the end.
     pub fn commit_via_journal(&mut self, batches: Vec<PendingBatch>) -> Result<(), CommitError> {
@@ -50,15 +50,16 @@ impl Committer {
         let rollbacks = inner.memtable.load().rollback.count;
         let events = || batches.iter().flat_map(|batch| batch.events.iter());
         let last_seq = events().next_back().map_or(self.durable, |(seq, _)| *seq);
-        let replaced: usize = batches.iter().map(|batch| batch.removed.len()).sum();
+        let new_rows = batches.iter().map(|batch| batch.removed.len() + batch.tombstones.rows());
+        let journaled_rows = self.journaled.removed.len() + self.journaled.tombstones.rows();
         // A backup reads `meta` directly, which needs the page layout of 64-bit systems.
         usize::BITS == 64
             && inner.options.durability != Durability::Fast
-            && batches.iter().all(|batch| batch.only_adds_or_replaces() && batch.rollbacks == rollbacks)
+            && batches.iter().all(|batch| batch.fits_journal() && batch.rollbacks == rollbacks)
             && batches.last().is_some_and(|batch| batch.last_seq == last_seq)
             && events().nth(JOURNAL_EVENTS_MAX).is_none()
             && batches.iter().map(|it| it.record_bytes).sum::<usize>() <= JOURNAL_RECORD_BYTES_MAX
-            && self.journaled.replaced.len() + replaced <= JOURNAL_REPLACED_MAX
+            && journaled_rows + new_rows.sum::<usize>() <= JOURNAL_REMOVAL_ROWS_MAX
             // `signed_through` is only saved in `meta`.
             && !events().any(|(_, event)| event.view().is_restricted())
             && inner.free_space().room_bytes() > JOURNAL_FOLD_BYTES_MAX
@@ -68,9 +69,12 @@ impl Committer {
 
     /// Returns false if the batches have to go to LMDB instead.
     fn append_to_journal(&mut self, batches: &[Arc<Batch>]) -> bool {
-        let events = batches.iter().flat_map(|batch| batch.events.iter().cloned());
-        let replaced = batches.iter().flat_map(|batch| batch.removed.iter()).map(|event| event.seq);
-        let changes = Changes { events: events.collect(), replaced: replaced.collect() };
+        let mut changes = Changes::default();
+        for batch in batches {
+            changes.events.extend_from_slice(&batch.events);
+            changes.removed.extend(batch.removed.iter().map(|event| event.seq));
+            changes.tombstones.extend(&batch.tombstones);
+        }
         if let Some(&(last_seq, _)) = changes.events.last() {
             let Ok(txn) = self.inner.env.read_txn() else { return false };
             let Ok(journaled) = self.journaled.with(&changes, &self.inner.tables, &txn) else {
