@@ -81,7 +81,11 @@ pub(in crate::machine) struct Removals {
     pub private_owners: BTreeSet<u64>,
     pass: Option<Pass>,
     live: VecDeque<(usize, Event)>,
+    /// Live requests whose lookup has failed, in a mirror that has no next pass to find them.
+    postponed: Vec<(usize, Event)>,
+    /// The record bytes of `live` and `postponed`.
     live_bytes: usize,
+    is_live_only: bool,
     /// The requests whose targets are being looked up. All have the same scope.
     batch: Vec<(usize, Event)>,
     /// Completes once the events that were downloaded before the batch are stored.
@@ -98,7 +102,8 @@ pub(in crate::machine) struct Removals {
 impl Removals {
     pub(super) fn new(settings: &Settings) -> Self {
         let scopes = RemovalScope::all(settings);
-        Self { scopes, sends_private: settings.sends_private(), ..Self::default() }
+        let (sends_private, is_live_only) = (settings.sends_private(), settings.live_only);
+        Self { scopes, sends_private, is_live_only, ..Self::default() }
     }
 
     /// Replaces the scopes. Work in progress continues if they still hold the same requests.
@@ -118,6 +123,15 @@ impl Removals {
             && self.batch.is_empty()
             && self.tasks.is_empty()
             && self.running.is_none()
+    }
+
+    /// Whether every request so far has been copied or dropped.
+    pub(in crate::machine) fn is_settled(&self) -> bool {
+        self.is_idle() && self.postponed.is_empty()
+    }
+
+    pub(in crate::machine) fn retry_postponed(&mut self) {
+        self.live.extend(self.postponed.drain(..));
     }
 
     pub(super) fn is_in_pass(&self) -> bool {
@@ -171,7 +185,7 @@ impl Removals {
     pub(super) fn cancel(&mut self) {
         let batch = std::mem::take(&mut self.batch);
         if self.pass.take().is_none() {
-            self.live_bytes += batch.iter().map(|(_, it)| it.record_bytes()).sum::<usize>();
+            self.live_bytes += record_bytes(&batch);
             self.live.extend(batch);
         }
         self.barrier = None;
@@ -439,6 +453,7 @@ impl Removals {
 
     fn on_error(&mut self, task: Task, error: ReconcileError, ctx: &mut Context<'_>) {
         let span = Span::of(&task.filter).unwrap_or(Span::ALL);
+        let may_pass = matches!(error, ReconcileError::Busy(_) | ReconcileError::Failed(_));
         let observation = match (error, span.split(ctx.peer.wall())) {
             (ReconcileError::TooLarge(_), Some((older, newer))) => {
                 let half = |span: Span| Task { filter: span.bound(&task.filter), ..task };
@@ -462,6 +477,11 @@ impl Removals {
         if let Some(pass) = &mut self.pass {
             pass.has_failed = true;
             ctx.evidence.add(observation);
+        } else if self.is_live_only && may_pass {
+            self.live_bytes += record_bytes(&self.batch);
+            self.postponed.append(&mut self.batch);
+            self.tasks.clear();
+            ctx.evidence.add(observation);
         }
     }
 
@@ -475,4 +495,8 @@ impl Removals {
         }
         true
     }
+}
+
+fn record_bytes(requests: &[(usize, Event)]) -> usize {
+    requests.iter().map(|(_, request)| request.record_bytes()).sum()
 }

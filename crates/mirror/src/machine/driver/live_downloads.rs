@@ -96,7 +96,7 @@ impl Machine {
             downloads.next.get_or_insert((until, None));
         }
         if let Some((next, barrier)) = &mut downloads.next
-            && self.catch_up.removals.is_idle()
+            && self.catch_up.removals.is_settled()
             && barrier.get_or_insert_with(|| inbox.take_ticket()).0 < inbox.oldest_ticket().0
         {
             downloads.since = Some(since.max(*next));

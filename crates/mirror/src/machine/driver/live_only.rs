@@ -9,7 +9,7 @@ use crate::machine::results::cause::Cause;
 use crate::machine::results::evidence::Observation;
 use crate::machine::sync_state::position::{Flow, Position};
 
-/// What the search for a gap's removal requests reports if it may succeed later.
+/// What a search for removal requests or their targets reports if it may succeed later.
 const PASS_FAILURES: [Cause; 2] = [Cause::Refused, Cause::LocalFailure];
 
 impl Machine {
@@ -58,6 +58,7 @@ impl Machine {
 
     /// Retries what has failed, and takes back the findings about it.
     fn retry_live(&mut self) {
+        self.catch_up.removals.retry_postponed();
         let failed = std::mem::take(&mut self.live_uploads.failed);
         if !std::mem::take(&mut self.live_downloads.is_paused) && failed.is_empty() {
             return;

@@ -104,7 +104,7 @@ impl Machine {
     }
 
     pub(super) fn settle_live_removals(&mut self) {
-        if self.catch_up.removals.is_idle() && self.peer.upload.catch_up_events() == 0 {
+        if self.catch_up.removals.is_settled() && self.peer.upload.catch_up_events() == 0 {
             self.live_uploads.oldest_removal = None;
         }
     }
