@@ -67,8 +67,27 @@ pub(crate) fn without_blocking<T>(work: impl FnOnce() -> T) -> T {
 
 /// Prints to stderr, with secret keys redacted. Ignores write errors.
 pub(crate) fn say(text: impl Display) {
-    let text = escape_controls(&hide_secrets(&text.to_string())).into_owned();
-    let _ = write_or_queue(move || writeln!(io::stderr(), "{text}"));
+    let _ = write_or_queue(line_for_stderr(&text.to_string()));
+}
+
+/// Like [`say`], while a progress bar is showing.
+pub(crate) fn say_above(bar: &ProgressBar, text: &str) {
+    let write = line_for_stderr(text);
+    update_bar(bar, |bar| _ = bar.suspend(write));
+}
+
+fn line_for_stderr(text: &str) -> impl FnOnce() -> io::Result<()> + use<> {
+    let text = escape_controls(&hide_secrets(text)).into_owned();
+    move || writeln!(io::stderr(), "{text}")
+}
+
+/// Changes a bar in order with all other output. Like a write, that blocks after Ctrl-S.
+pub(crate) fn update_bar(bar: &ProgressBar, update: impl FnOnce(&ProgressBar) + Send + 'static) {
+    let bar = bar.clone();
+    let _ = write_or_queue(move || {
+        update(&bar);
+        Ok(())
+    });
 }
 
 /// Like [`say`], but adds a priority prefix when writing to the systemd journal.

@@ -109,10 +109,8 @@ impl Reporter {
             known += counts.need + counts.have;
             stored += counts.stored;
         }
-        bar.set_length(known.max(done));
-        bar.set_position(done);
         let rate = done as f64 / seconds;
-        bar.set_message(if let [only] = &*self.statuses {
+        let message = if let [only] = &*self.statuses {
             let progress = only.progress.borrow();
             let phase = progress.phase.name();
             let left = time_left(progress.time_left.map(|time| time.as_secs()));
@@ -127,6 +125,11 @@ impl Reporter {
             }
         } else {
             format!("{stored} downloaded, {rate:.0}/s, mirrors: {}", self.phases())
+        };
+        terminal::update_bar(bar, move |bar| {
+            bar.set_length(known.max(done));
+            bar.set_position(done);
+            bar.set_message(message);
         });
     }
 
@@ -180,7 +183,7 @@ impl Reporter {
 
     fn say(&self, text: &str) {
         match &self.format {
-            OutputFormat::Bar(bar) => bar.suspend(|| terminal::say(text)),
+            OutputFormat::Bar(bar) => terminal::say_above(bar, text),
             OutputFormat::Lines | OutputFormat::Json => terminal::say(text),
         }
     }
@@ -191,7 +194,7 @@ impl Reporter {
 
     pub(super) fn clear(&self) {
         if let OutputFormat::Bar(bar) = &self.format {
-            bar.finish_and_clear();
+            terminal::update_bar(bar, ProgressBar::finish_and_clear);
         }
     }
 

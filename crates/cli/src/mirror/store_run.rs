@@ -1,8 +1,6 @@
 //! Runs mirrors that write to a store: in the relay that is running on it, or else in this process.
 //! If a relay starts in the meantime, this process closes the store, and the relay continues.
 
-use std::io::{self, IsTerminal};
-
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 use zeolite_mirror::{Progress, Settings, Target};
@@ -47,9 +45,8 @@ impl RunContext<'_> {
                 },
                 Writer::ThisProcess(loan) => {
                     let run = || self.run_here(self.announce(selection), loan);
-                    // A full pipe must not keep the store open. A progress bar needs its lines in order.
-                    let has_bar = !cli.json && io::stderr().is_terminal();
-                    let ended = if has_bar { run() } else { terminal::without_blocking(run) }?;
+                    // A full pipe or a paused terminal must not keep the store open.
+                    let ended = terminal::without_blocking(run)?;
                     let has_yielded =
                         ended.outcome.has_stopped_mirror() && !self.stop.is_cancelled();
                     (ended, !has_yielded)

@@ -5,7 +5,8 @@ use std::io::Write;
 
 use zeolite_testkit::{CommandOutput, RelayProcess, TestDir, free_port};
 
-use crate::support::{PUBKEY, SECRET, open_terminal, test_dir};
+use crate::support::{PUBKEY, SECRET, test_dir};
+use crate::terminal::open_terminal;
 
 /// The example keys from NIP-19.
 const NPUB: &str = "npub10elfcs4fr0l0r8af98jlmgdh9c8tcxjvz9qkw038js35mp4dma8qzvjptg";

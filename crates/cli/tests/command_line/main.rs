@@ -1,5 +1,8 @@
 //! End-to-end tests of `zeolite-relay`: its commands, exit codes and output, on real stores.
 
+#[path = "../terminal/mod.rs"]
+mod terminal;
+
 mod admin;
 mod app_data;
 mod archive;

@@ -1,9 +1,5 @@
 //! Shared helpers for running the relay binary in temporary directories.
 
-use std::fs::File;
-
-use rustix::fs::{Mode, OFlags};
-use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use zeolite_testkit::{CommandOutput, TestDir};
 
 /// The default `created_at` for test events.
@@ -28,16 +24,6 @@ pub(crate) fn admin(dir: &TestDir, url: &str, words: &[&str]) -> CommandOutput {
 pub(crate) fn sorted(mut lines: Vec<String>) -> Vec<String> {
     lines.sort();
     lines
-}
-
-/// Opens a pseudoterminal. Returns the user's end and the child process's end.
-pub(crate) fn open_terminal() -> (File, File) {
-    let user = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
-    grantpt(&user).and_then(|()| unlockpt(&user)).expect("it is ours");
-    let name = ptsname(&user, Vec::new()).expect("it has a name");
-    let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let program = rustix::fs::open(name, flags, Mode::empty()).expect("its other end");
-    (user.into(), program.into())
 }
 
 /// Counts the voluntary context switches of the threads with this name, as evidence that they ran.

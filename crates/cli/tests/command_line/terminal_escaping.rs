@@ -5,7 +5,8 @@ use std::io::{BufRead, BufReader};
 use serde_json::json;
 use zeolite_testkit::{Factory, eventually};
 
-use crate::support::{TIME, open_terminal, test_dir};
+use crate::support::{TIME, test_dir};
+use crate::terminal::open_terminal;
 
 const HOSTILE_TEXT: &str = "a\u{9b}2J\u{202e}\u{2066}\u{7f}\u{1b}[Hé";
 const ESCAPED_TEXT: &str = r"a\u009b2J\u202e\u2066\u007f\u001b[Hé";

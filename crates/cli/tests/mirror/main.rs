@@ -6,6 +6,8 @@
 // The guide tests share the collector fixtures, and a separate test binary would be slow to link.
 #[path = "../guides/mod.rs"]
 mod guides;
+#[path = "../terminal/mod.rs"]
+mod terminal;
 
 mod auth;
 mod collector;

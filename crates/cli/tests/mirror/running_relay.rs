@@ -1,6 +1,6 @@
 //! `zeolite-mirror --db` and `zeolite-relay mirror` on the store of a running relay.
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Command, Stdio};
@@ -17,6 +17,7 @@ use crate::auth::{NSEC, PUBKEY};
 use crate::fake_relay::{Behaviour, FakeRelay};
 use crate::support::{BASE, Ids, Relay, finding, notes, publish};
 use crate::tcp_server::{TcpServer, forward};
+use crate::terminal::open_terminal;
 
 /// A store, its configuration file and its relay. Commands run in a directory of their own, so that
 /// the relay cannot resolve their relative paths.
@@ -398,6 +399,26 @@ fn relay_starts_although_nobody_reads_the_output_of_a_mirror() {
         let _relay = begin_start(&site);
         await_log(&site, "listening on");
     }
+}
+
+#[test]
+fn relay_starts_although_the_terminal_of_a_mirror_is_paused() {
+    const CTRL_S: u8 = 0x13;
+    let upstream = upstream_with(&notes(1, BASE, 5));
+    let site = Site::stopped("");
+    let (mut user, terminal) = open_terminal();
+    let mut command = site.command(&upstream.url, "");
+    let child = command.env("TERM", "xterm").stderr(terminal).spawn().expect("it runs");
+    let _mirror = Background(Some(child));
+    let mut shown = String::new();
+    while !shown.contains("[00:") {
+        let mut bytes = [0; 256];
+        let length = user.read(&mut bytes).expect("the progress bar");
+        shown += &String::from_utf8_lossy(&bytes[..length]);
+    }
+    user.write_all(&[CTRL_S]).expect("a terminal");
+    let _relay = begin_start(&site);
+    await_log(&site, "listening on");
 }
 
 #[cfg(target_os = "linux")]
