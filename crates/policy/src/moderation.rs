@@ -145,7 +145,9 @@ impl Moderation {
     }
 
     pub fn is_address_blocked(&self, address: IpAddr) -> bool {
-        Network::all_containing(address).any(|range| self.blocked_networks.contains_key(&range))
+        // An IPv4 address is in 66 ranges, and this runs for every connection.
+        !self.blocked_networks.is_empty()
+            && Network::all_containing(address).any(|it| self.blocked_networks.contains_key(&it))
     }
 
     /// The icon that an administrator has set, unless it could run a script.
