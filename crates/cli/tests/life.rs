@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 54] = [
+const REGRESSION_SEEDS: [u64; 56] = [
     40,
     39_555_266,
     200_550_122,
@@ -14,6 +14,7 @@ const REGRESSION_SEEDS: [u64; 54] = [
     798_705_068,
     1_181_447_536,
     1_373_832_536,
+    1_384_276_445,
     1_678_235_070,
     1_776_947_667,
     1_792_764_501,
@@ -41,6 +42,7 @@ const REGRESSION_SEEDS: [u64; 54] = [
     3_881_284_578,
     3_892_627_082,
     3_957_771_798,
+    4_240_573_492,
     4_790_412_385,
     4_823_235_003,
     5_148_408_004,

@@ -192,6 +192,8 @@ struct Simulation {
     backups: Vec<Backup>,
     /// Every event that the operator has imported into the main relay.
     imported: HashSet<EventIndex>,
+    /// The upstream's events that a load has left out. Free space alone does not bring them.
+    left_out: HashSet<EventIndex>,
     feed: Feed,
     is_guest_allowed: bool,
     /// Whether an injected fault is active, so that events may be rejected and commands may fail.
@@ -214,6 +216,7 @@ impl Simulation {
             machine: Machine::new(binaries),
             backups: Vec::new(),
             imported: HashSet::new(),
+            left_out: HashSet::new(),
             feed: Feed::new(seed),
             is_guest_allowed: false,
             has_fault: false,

@@ -108,8 +108,10 @@ impl Simulation {
         self.check_rules_were_applied(own);
         let expected = all.iter().flat_map(|other| {
             let must_replicate = |number: &EventIndex| {
+                let is_kept_out =
+                    checker.may_be_rationed(*number) || self.left_out.contains(number);
                 self.must_replicate(&self.authors.events[*number], other.role, role)
-                    && !(other.role == Role::Upstream && checker.may_be_rationed(*number))
+                    && !(other.role == Role::Upstream && is_kept_out)
             };
             other.events.iter().copied().filter(must_replicate)
         });
@@ -207,7 +209,20 @@ impl Simulation {
         (!is_true).then(|| format!("with {} events, status says {status}", own.events.len()))
     }
 
+    /// The upstream's events that the main relay lacks, if its `status` reports a stopped load.
+    fn find_left_out(&self, all: &[StoreSnapshot]) -> HashSet<EventIndex> {
+        let events_of =
+            |role| all.iter().filter(move |it| it.role == role).flat_map(|it| &it.events);
+        let stored: HashSet<_> = events_of(Role::Main).collect();
+        let missing = events_of(Role::Upstream).filter(|number| !stored.contains(number));
+        let missing: HashSet<_> = missing.copied().collect();
+        let is_reported = !missing.is_empty()
+            && self.run(Role::Main, "status").stdout.contains("left out to protect the history");
+        if is_reported { missing } else { HashSet::new() }
+    }
+
     fn end_round(&mut self, all: Vec<StoreSnapshot>, looked_at: u64) {
+        self.left_out = self.find_left_out(&all);
         for own in &all {
             let has_evicted = self.checker(own).has_evicted();
             self.relays[own.role as usize].model.end_round(has_evicted, &self.authors.events);
