@@ -163,7 +163,7 @@ pub struct Settings {
     live_only: bool = false, switch();
     /// Reread everything at startup. Discards the progress saved by earlier runs and what they learned about relays.
     full: bool = false, switch();
-    /// Skip signature verification for this upstream's events.
+    /// Skip signature verification for this upstream's events, and accept protected ones (NIP-70).
     trust: bool = false, switch();
     /// Store events from any author, even if policy.authors_only restricts writing to members.
     all_authors: bool = false, switch();

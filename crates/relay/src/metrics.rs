@@ -168,7 +168,7 @@ series! {
     store_room_bytes: Gauge = "zeolite_store_room_bytes",
     /// Events in the search index
     search_events: Gauge = "zeolite_search_events",
-    /// Events waiting to be indexed for search. Above 5,000, searches miss some events
+    /// Events waiting to be indexed for search. Above 7,000, searches miss some events
     search_lag_events: Gauge = "zeolite_search_lag_events",
     /// Number of stored events
     stored_events: Gauge = "zeolite_stored_events",
