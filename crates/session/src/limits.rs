@@ -27,7 +27,7 @@ settings! { #[derive(serde::Serialize)] pub struct SessionLimits {
     filter_values_max: usize = 400_000, integer(1, 100_000_000);
     /// Maximum number of tags in an event.
     // A follow list has one 73-byte tag per key, so 7,177 fit the default message size. The
-    // per-event work bound in `docs/reference/threat-model.md` holds up to this default.
+    // per-event work bound in `docs/internals/resource-bounds.md` holds up to this default.
     event_tags_max: usize = 7_200, integer(1, 1_000_000);
     /// Maximum length of an event's content, in Unicode characters.
     // Half the default message size, so that content still fits if JSON escaping doubles it.

@@ -6,7 +6,7 @@ use zeolite_proto::{EventParser, Timestamp, Verified};
 use zeolite_store::{Admitted, Committer, Durability, Options, Work, open};
 use zeolite_testkit::Factory;
 
-/// The per-call work limits that `docs/reference/threat-model.md` documents.
+/// The per-call work limits that `docs/internals/resource-bounds.md` documents.
 const ADMITTER_MAX: PeakWork = PeakWork { lookups: 8_192, keys: 8_192, tags: 32_768, rows: 0 };
 const COMMITTER_MAX: PeakWork = PeakWork { lookups: 0, keys: 65_536, tags: 0, rows: 4_096 };
 

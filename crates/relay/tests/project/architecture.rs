@@ -293,7 +293,8 @@ fn is_source_path(quoted: &str) -> bool {
 
 #[test]
 fn paths_in_documents_exist() {
-    let internals = ["testing", "decisions"].map(|name| format!("internals/{name}.md"));
+    let internals =
+        ["testing", "decisions", "resource-bounds"].map(|name| format!("internals/{name}.md"));
     for document in
         internals.iter().map(String::as_str).chain(["architecture.md", "reference/threat-model.md"])
     {

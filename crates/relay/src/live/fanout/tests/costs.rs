@@ -1,4 +1,4 @@
-//! Checks the per-event work limits that `docs/reference/threat-model.md` promises.
+//! Checks the per-event work limits that `docs/internals/resource-bounds.md` promises.
 
 use zeolite_proto::{Timestamp, Verified};
 use zeolite_store::Options;
