@@ -71,6 +71,12 @@ fn relay_on_a_full_disk_accepts_events_again_once_the_backup_is_killed() {
     let dir = test_dir();
     let (relay, backup) = relay_with_stalled_backup(&dir);
     let (mut factory, mut times) = (Factory::new(1), TIME..);
+    // Notes share a commit through the journal. Each of these takes its own, and so leaves pages that
+    // the backup keeps from being reused: enough, in all, to fold a full journal.
+    for author in 1..=30 {
+        let request = factory.draft(author).kind(62).at(TIME).tag(&["relay", "ALL_RELAYS"]);
+        relay.client().publish(&request.build());
+    }
     let mut is_accepted = || {
         let note = factory.note(0, times.next().unwrap(), "x");
         relay.client().try_publish(&note).unwrap().0
