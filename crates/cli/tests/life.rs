@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 56] = [
+const REGRESSION_SEEDS: [u64; 57] = [
     40,
     39_555_266,
     200_550_122,
@@ -42,6 +42,7 @@ const REGRESSION_SEEDS: [u64; 56] = [
     3_881_284_578,
     3_892_627_082,
     3_957_771_798,
+    4_014_977_892,
     4_240_573_492,
     4_790_412_385,
     4_823_235_003,

@@ -8,17 +8,19 @@ use indicatif::ProgressBar;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 use zeolite_proto::{Event, Outcome, Verified};
-use zeolite_store::WriterError;
+use zeolite_store::{Store, WriterError};
 
 use super::check::{CheckedChunk, Prechecks, parse, preload, verify};
 use super::tally::{Location, Tally};
 use super::{Import, ImportResult, show_progress};
+use crate::commands::eviction_notice::preview;
 use crate::commands::store::open_to_write;
 use crate::commands::{disk, terminal};
 use zeolite_relay::cli::clock;
 use zeolite_relay::cli::data_dir::keeps_protected;
 use zeolite_relay::cli::retention::{ImportLoad, Ticket};
 use zeolite_relay::cli::system::EventVerifier;
+use zeolite_relay::config::Config;
 
 /// Without a terminal, a progress line is printed once per this many events.
 const EVENTS_PER_LOG_LINE: u64 = 1_000_000;
@@ -40,7 +42,7 @@ pub(super) fn run(import: &Import<'_>) -> anyhow::Result<ImportResult> {
     if args.policy {
         gate.load_policy(store.clone())?;
     }
-    let load = ImportLoad::begin(&store, &config.rules().retention);
+    let load = begin_load(config, &store)?;
     let check = move |chunk| {
         let checked = verify(parse(chunk, &gate), verifier.as_ref(), setting, &store);
         preload(&checked.events, &store);
@@ -64,6 +66,17 @@ pub(super) fn run(import: &Import<'_>) -> anyhow::Result<ImportResult> {
     });
     let flushed = writer.flush().context("cannot flush the indexes to disk");
     Ok(ImportResult { tally: progress.total, result: loaded.and(flushed) })
+}
+
+/// Returns `None` if there is no size limit.
+fn begin_load(config: &Config, store: &Store) -> anyhow::Result<Option<ImportLoad>> {
+    let retention = &config.rules().retention;
+    let mut too_old_bytes = 0;
+    if retention.bytes_max.is_some() && !retention.rules.is_empty() {
+        let pending = preview(config, store, |_| true)?;
+        too_old_bytes = pending.rules.iter().map(|share| share.bytes).sum();
+    }
+    Ok(ImportLoad::begin(store, retention, too_old_bytes))
 }
 
 /// An event's position in the input, and its charge against the size limit.

@@ -1,6 +1,8 @@
 //! `import`, `reload` and `status` say when events are evicted or forwarded.
 
 use serde_json::{Value, json};
+use zeolite_proto::{EventParser, Timestamp, Verified};
+use zeolite_store::{Options, Writer};
 use zeolite_testkit::{CommandOutput, Factory, RelayProcess, TestDir, eventually, ids_of, now};
 
 use super::DAY;
@@ -125,6 +127,34 @@ fn import_stops_before_it_evicts_a_quarter_and_is_whole_under_the_limit_that_it_
         assert_eq!(site.import(&events, "").code, 0);
         assert_eq!(site.settle(), kept.len() + 300);
     }
+}
+
+#[test]
+fn import_may_fill_the_space_of_expired_events() {
+    let site = Site::new(SMALL_LIMIT, false);
+    let (mut factory, stored_at) = (Factory::new(2), now() - 10 * DAY);
+    let expiration = (stored_at + DAY).to_string();
+    let expired = (0..40).map(|_| {
+        let draft = factory.draft(0).at(stored_at).tag(&["expiration", &expiration]);
+        let json = draft.padded_to(10_000).build().to_string();
+        Verified::trusted(EventParser::new().parse(&json).unwrap())
+    });
+    let (_, admitter, committer) =
+        zeolite_store::open(&site.dir.path("db"), Options::default()).unwrap();
+    Writer::new(admitter, committer).insert(expired.collect(), Timestamp(stored_at)).unwrap();
+
+    let imported = site.import(&notes(80, DAY), "");
+    assert_eq!((imported.code, imported.count("stored")), (0, 80), "{imported:?}");
+}
+
+#[test]
+fn import_may_fill_the_space_of_events_that_a_rule_will_remove() {
+    let site = Site::new(SMALL_LIMIT, false);
+    assert_eq!(site.import(&notes(40, 10 * DAY), "").code, 0);
+    site.configure(&format!("{SMALL_LIMIT}\n[[retention]]\nage_s_max = '5d'"));
+    let imported = site.import(&notes(80, DAY), "");
+    assert_eq!((imported.code, imported.count("stored")), (0, 80), "{imported:?}");
+    assert_eq!(site.settle(), 80);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use zeolite_proto::Seq;
 use zeolite_store::{Exempt, ReadError, Store};
 
 use crate::data_dir::exempt;
+use crate::system::clock;
 
 /// The disk has plenty of space if the store can grow by 1/N of its current size.
 const FREE_SPACE_DIVISOR: u64 = 3;
@@ -57,5 +58,13 @@ impl EvictableSize {
         let bytes = stored_bytes.saturating_sub(self.store.exempt_bytes(exempt)?);
         self.latest.set(Some(Measurement { seq, stored_bytes, bytes }));
         Ok(bytes)
+    }
+
+    /// Like [`Self::bytes`], but without the expired and vanished events that await removal, unless
+    /// there are too many of them to measure. Reads each of those events.
+    pub(crate) fn visible_bytes(&self) -> Result<u64, ReadError> {
+        let Some(exempt) = &self.exempt else { return Ok(0) };
+        let bytes = self.bytes()?;
+        Ok(bytes.saturating_sub(self.store.hidden_bytes(clock::now(), exempt).unwrap_or(0)))
     }
 }

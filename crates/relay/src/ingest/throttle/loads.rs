@@ -111,6 +111,8 @@ struct Saved {
 pub(crate) struct Loads {
     store: Store,
     retention: Retention,
+    /// Has its own lock, because a measurement can be slow and the admitter needs `state`.
+    size: Mutex<EvictableSize>,
     state: Mutex<State>,
     /// Locked while the file is written.
     saving: Mutex<()>,
@@ -118,7 +120,6 @@ pub(crate) struct Loads {
 
 struct State {
     saved: Saved,
-    size: EvictableSize,
     history: History,
     sampled: Option<Measurement>,
     /// What is left below the size limit, also counting the events that are not committed yet.
@@ -202,7 +203,6 @@ impl Loads {
         let state = State {
             saved,
             free_bytes: bytes_max.saturating_sub(size.bytes().unwrap_or(bytes_max)),
-            size,
             history: History::default(),
             sampled: None,
             open_tickets: 0,
@@ -213,6 +213,7 @@ impl Loads {
         Some(Self {
             store: store.clone(),
             retention: retention.clone(),
+            size: Mutex::new(size),
             state: Mutex::new(state),
             saving: Mutex::default(),
         })
@@ -243,15 +244,22 @@ impl Loads {
     }
 
     /// Measures the store. Call this before queueing the source's events, so that the admitter does
-    /// not have to. `sample` gets the size of the evictable events.
-    pub(crate) fn prepare(&self, source: &LoadSource, sample: impl FnOnce(u64) -> History) {
+    /// not have to. Events that are about to be removed count as free space; `too_old_bytes` is the
+    /// size of those that a rule will remove. `sample` gets the size of the other evictable events.
+    pub(crate) fn prepare(
+        &self,
+        source: &LoadSource,
+        too_old_bytes: u64,
+        sample: impl FnOnce(u64) -> History,
+    ) {
         let at = clock::steady().0;
+        // Read this first, so that the size includes every event up to `committed`.
+        let committed = self.store.snapshot().and_then(|snapshot| snapshot.committed_seq()).ok();
+        let visible_bytes = self.size.lock().visible_bytes();
         let mut state = self.state.lock();
         let bytes_max = state.saved.bytes_max;
-        // Read these first, so that the size includes every event up to `committed`.
-        let committed = self.store.snapshot().and_then(|snapshot| snapshot.committed_seq()).ok();
         let last_seq = self.store.last_seq();
-        let used_bytes = state.size.bytes().unwrap_or(bytes_max);
+        let used_bytes = visible_bytes.map_or(bytes_max, |it| it.saturating_sub(too_old_bytes));
         let free_bytes = bytes_max.saturating_sub(used_bytes);
         let is_settled = state.open_tickets == 0 && committed == Some(last_seq);
         if free_bytes < state.free_bytes || (is_settled && free_bytes > bytes_max / SLACK_DIVISOR) {

@@ -35,7 +35,7 @@ impl Journal {
 
     /// Call this before queueing the source's events.
     pub(crate) fn prepare_load(&self, loads: &Loads, source: &LoadSource) {
-        loads.prepare(source, |used_bytes| {
+        loads.prepare(source, 0, |used_bytes| {
             history(&self.store, loads.retention(), &self.record().arrivals, used_bytes)
         });
     }
@@ -141,11 +141,12 @@ pub struct ImportLoad {
 }
 
 impl ImportLoad {
-    /// Measures the store. Returns `None` if there is no size limit.
-    pub fn begin(store: &Store, retention: &Retention) -> Option<Self> {
+    /// Measures the store, of which the rules will remove `too_old_bytes` once the relay starts.
+    /// Returns `None` if there is no size limit.
+    pub fn begin(store: &Store, retention: &Retention, too_old_bytes: u64) -> Option<Self> {
         let loads = Loads::open(store, retention, Default::default)?;
         let source = LoadSource::import(0);
-        loads.prepare(&source, |used_bytes| {
+        loads.prepare(&source, too_old_bytes, |used_bytes| {
             let arrivals = EvictionState::read(store, clock::steady()).arrivals;
             history(store, retention, &arrivals, used_bytes)
         });

@@ -10,7 +10,6 @@ use zeolite_store::{ReadError, Store};
 use super::history_span::history_start;
 use super::journal::EvictionState;
 use super::ranker::Ranker;
-use crate::data_dir::exempt;
 use crate::data_dir::policy::PolicyState;
 use crate::data_dir::watermark_file::{self, EvictableSize};
 use crate::metrics::Metrics;
@@ -53,14 +52,12 @@ impl SizeUsage {
     }
 
     fn measure(store: &Store, retention: &Retention) -> Result<Option<Self>, ReadError> {
-        let Some((bytes_max, exempt)) = retention.bytes_max.zip(exempt(retention)) else {
-            return Ok(None);
-        };
-        let mut used_bytes = EvictableSize::new(store, retention).bytes()?;
+        let Some(bytes_max) = retention.bytes_max else { return Ok(None) };
+        let size = EvictableSize::new(store, retention);
+        let mut used_bytes = size.bytes()?;
         if used_bytes > bytes_max {
-            // Like eviction, discount expired events. There may be too many of them to measure.
-            let hidden_bytes = store.hidden_bytes(clock::now(), &exempt).unwrap_or(0);
-            used_bytes = used_bytes.saturating_sub(hidden_bytes);
+            // Like eviction, discount expired events.
+            used_bytes = size.visible_bytes()?;
         }
         Ok(Some(Self { bytes_max, used_bytes, ..Self::default() }))
     }
