@@ -131,7 +131,6 @@ fn node_with_an_explicitly_empty_list_of_private_kinds_keeps_working() {
     cluster.await_events(2, &cluster.import_note());
 }
 
-/// The explicit list is also what a node of release 0.2.4 announces.
 #[test]
 fn nodes_that_differ_only_about_application_data_stay_healthy_and_replicate() {
     let nats = Nats::started();

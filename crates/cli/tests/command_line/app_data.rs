@@ -159,13 +159,3 @@ fn list_that_adds_a_kind_and_forgets_them_is_refused_with_advice_that_works() {
     dir.ok("reload --db db");
     assert_eq!(readable_kinds(relay.client()), KINDS);
 }
-
-/// Release 0.2.4 refuses a store if either field lists a kind that its default lacks.
-#[test]
-fn recorded_restrictions_let_the_previous_release_start() {
-    let (dir, _relay) = serve_with_app_data(ALL_PRIVATE);
-    let saved: Value =
-        serde_json::from_slice(&fs::read(dir.path("db/access.json")).unwrap()).unwrap();
-    assert_eq!(saved["served_kinds"], json!([4, 1059, 21_059]));
-    assert_eq!(saved["private_kinds"], json!([]));
-}

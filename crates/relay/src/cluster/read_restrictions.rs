@@ -76,9 +76,7 @@ impl ReadRestrictions {
         if self.publishes_every_kind {
             return None;
         }
-        let mut kinds = Vec::from_iter(&source.private_kinds - &self.private_kinds);
-        // Release 0.2.4 announces these kinds too, if its operator has listed them.
-        kinds.retain(|kind| !Kind(*kind).is_author_only());
+        let kinds = Vec::from_iter(&source.private_kinds - &self.private_kinds);
         (!kinds.is_empty()).then_some(Exposure::PrivateKinds(kinds))
     }
 }

@@ -41,11 +41,9 @@ impl AuthService {
 pub(crate) struct SavedAuth {
     challenge: [u8; 16],
     was_challenged: bool,
-    #[serde(default)]
     claims_node: bool,
     keys: Vec<[u8; 32]>,
     /// The newest `Seq` at the time when each key authenticated.
-    #[serde(default)]
     places: Vec<u64>,
 }
 
@@ -109,9 +107,7 @@ impl ConnAuth {
             return;
         }
         let viewer = self.viewer().with_logins(state.keys.into_iter().map(PubKey));
-        let mut positions: Vec<_> =
-            state.places.into_iter().map(|seq| Seq(seq).min(newest)).collect();
-        positions.resize(viewer.logins().len(), Seq::ZERO);
+        let positions = state.places.into_iter().map(|seq| Seq(seq).min(newest)).collect();
         *self.history.get_mut() = Some(Box::new(AuthHistory { positions, superseded: Vec::new() }));
         *self.has_history.get_mut() = true;
         self.viewer.store(viewer.into());
@@ -298,12 +294,9 @@ mod tests {
             (0..20).find(|seq| login.may_receive_live(Some(Seq(*seq)), wrap.view(), None))
         };
         assert_eq!(first(&login), Some(8));
-        let without_places = SavedAuth { places: Vec::new(), ..login.save() };
-        for (state, newest, expected) in
-            [(login.save(), 20, 8), (login.save(), 5, 6), (without_places, 20, 1)]
-        {
+        for (newest, expected) in [(20, 8), (5, 6)] {
             let mut restored = anonymous();
-            restored.restore(state, Seq(newest));
+            restored.restore(login.save(), Seq(newest));
             assert_eq!(first(&restored), Some(expected));
         }
     }

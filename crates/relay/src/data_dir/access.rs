@@ -486,12 +486,6 @@ pub fn remember_access_in_copy(config: &Config, dir: &Path) -> anyhow::Result<()
     Restrictions::of(config).add_to_file(dir)
 }
 
-/// Records that the running relay lets only members write, in case its release doesn't do so itself.
-pub(crate) fn remember_authors_only(dir: &Path) -> anyhow::Result<()> {
-    let Ok(Some(saved)) = read_json::<Restrictions>(dir, FILE) else { return Ok(()) };
-    Restrictions { authors_only: true, served_authors_only: true, ..saved }.write_file(dir)
-}
-
 /// The kinds that a relay's mirrors may download while authenticated. `None` allows every kind.
 pub(crate) fn authenticated_kinds(config: &Config) -> Option<BTreeSet<Kind>> {
     let auth = &config.auth;

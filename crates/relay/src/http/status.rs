@@ -25,7 +25,6 @@ pub struct RelayStatus {
     /// The relay's listen address, as a WebSocket URL.
     pub url: String,
     /// Where the metrics are served, if anywhere.
-    #[serde(default)]
     pub metrics_url: Option<String>,
     /// The reason that `/health` is failing, if it is.
     pub fault: Option<String>,

@@ -71,13 +71,11 @@ pub(crate) struct SuspendedConn {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ConnState {
     address: IpAddr,
-    #[serde(default)]
     headers: AppHeaders,
     /// The negotiated compression, in the syntax of a handshake offer.
     compression: Option<String>,
     login: SavedAuth,
     since: u64,
-    #[serde(default)]
     idle_s: u16,
     events: u64,
     queries: u64,
@@ -111,7 +109,6 @@ pub(crate) struct OpenRequest {
     /// For a `REQ` past its `EOSE`: the `Seq` up to which all events have been sent.
     pub(crate) position: Option<u64>,
     /// For a `REQ` past its `EOSE`: the progress of backfilling private events after an `AUTH`.
-    #[serde(default)]
     pub(crate) answered: Option<SavedBackfill>,
 }
 

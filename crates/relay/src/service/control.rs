@@ -26,7 +26,6 @@ use super::ipc::Channel;
 use super::start_lock;
 pub use crate::admin::{AccessSummary, Audience};
 use crate::conn::log::summarize_filters;
-use crate::data_dir::access;
 use crate::data_dir::audit::AuditEntry;
 pub use crate::http::status::RelayStatus;
 pub use crate::ingest::plugin::PolicyRefusal;
@@ -87,10 +86,6 @@ impl RunningRelay {
 
     /// Performs a zero-downtime upgrade, and returns a human-readable report.
     pub fn upgrade(&self) -> anyhow::Result<String> {
-        // Release 0.2.4 doesn't save this restriction, so do it here.
-        if self.status().is_ok_and(|status| status.access.write == Audience::Members) {
-            access::remember_authors_only(&self.dir)?;
-        }
         self.send_request(&Request::Upgrade)
     }
 

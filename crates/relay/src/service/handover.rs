@@ -59,7 +59,6 @@ struct Hello {
 #[derive(Serialize, Deserialize)]
 struct HandoverOffer {
     listen: SocketAddr,
-    #[serde(default)]
     metrics_addr: Option<SocketAddr>,
     db: PathBuf,
     has_control: bool,
