@@ -172,6 +172,30 @@ fn cursor_is_refused_after_a_repair_has_renumbered_events_before_it() {
 }
 
 #[test]
+fn event_that_a_repair_has_lost_is_not_missed_when_a_backup_brings_it_back() {
+    for is_store_lost in [false, true] {
+        let dir = store_with(&notes(0..3));
+        dir.ok("backup backup --db store");
+        let mut data = fs::read(dir.path("store/data.mdb")).unwrap();
+        while let Some(at) = data.windows(7).position(|text| text == b"note 1 ") {
+            data[at] ^= 1;
+        }
+        dir.write("store/data.mdb", data);
+        assert_eq!(dir.run("repair --in-place --db store").code, 3);
+        assert_feeds(&dir, &[notes(0..1), notes(2..3)].concat());
+
+        if is_store_lost {
+            fs::remove_dir_all(dir.path("store")).unwrap();
+            dir.ok("restore backup --db store");
+            assert_refused(&dir, FEED, "restored to an earlier point");
+        } else {
+            dir.ok("restore backup --db store");
+            assert_feeds(&dir, &notes(1..2));
+        }
+    }
+}
+
+#[test]
 fn file_that_is_no_cursor_is_left_unchanged() {
     let dir = store_with(&notes(0..1));
     for (text, why) in [

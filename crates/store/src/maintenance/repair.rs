@@ -149,16 +149,19 @@ impl RepairSource {
         let knows_removals = search_lost_events(source, &mut log, &mut |event| found.push(event))?;
         found.insert()?;
         found.writer.flush()?;
-        if let Some(last_seq) = self.last_seq().filter(|seq| seq.0 <= FIVE_BYTES_MAX / 2) {
-            raise_last_seq(&store, last_seq)?;
-        }
 
         let count = |kept: u64, held: Option<u64>| RepairCount {
             kept,
             lost: held.map(|held| held.saturating_sub(kept)),
         };
+        let events = count(events + found.stored, self.events());
+        if let Some(last_seq) = self.last_seq().filter(|seq| seq.0 <= FIVE_BYTES_MAX / 2) {
+            // A loss takes a seq, so that a cursor that passes the gap is ahead of every backup.
+            let has_lost_events = events.lost != Some(0);
+            raise_last_seq(&store, Seq(last_seq.0 + u64::from(has_lost_events)))?;
+        }
         Ok(RepairReport {
-            events: count(events + found.stored, self.events()),
+            events,
             archived: count(copied.archived, source.rows_of(&["archive"])),
             tombstones: count(
                 count_tombstones(&store)?,
