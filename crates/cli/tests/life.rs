@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 58] = [
+const REGRESSION_SEEDS: [u64; 59] = [
     40,
     39_555_266,
     200_550_122,
@@ -62,6 +62,7 @@ const REGRESSION_SEEDS: [u64; 58] = [
     10_782_477_887,
     11_052_358_025,
     12_331_455_632,
+    17_313_538_000,
 ];
 
 fn seeds() -> impl Iterator<Item = u64> {

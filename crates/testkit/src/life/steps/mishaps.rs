@@ -5,7 +5,7 @@ use std::fs;
 use rand::RngExt;
 
 use crate::life::Simulation;
-use crate::life::events::EventIndex;
+use crate::life::events::{Event, EventIndex};
 use crate::life::relay::Role;
 
 impl Simulation {
@@ -47,20 +47,17 @@ impl Simulation {
         let notes = Vec::from_iter(notes);
         // Draw even without notes, because their number depends on timing.
         let draw = self.rng.random::<u32>() as usize;
-        let Some(&note) = notes.get(draw % notes.len().max(1)) else { return false };
         if stored.len() <= intact_min {
             return false;
         }
-        let hex = events[note].json["sig"].as_str().expect("an event is signed");
-        let byte = |at: usize| u8::from_str_radix(&hex[2 * at..][..2], 16).expect("it is hex");
-        let signature: [u8; 64] = std::array::from_fn(byte);
-
         let path = self.machine.dir.path("main/data.mdb");
         let mut file = fs::read(&path).expect("the store has a file");
-        // Free pages may hold older copies of the record, which a repair could find.
-        let places = file.windows(signature.len()).enumerate();
-        let places = Vec::from_iter(places.filter(|(_, it)| *it == signature).map(|(at, _)| at));
-        assert!(!places.is_empty(), "{} is not in the file", events[note]);
+        // After a kill, the latest notes are only in the journal.
+        let candidates = notes.iter().cycle().skip(draw % notes.len().max(1)).take(notes.len());
+        let mut found = candidates.map(|&note| (note, signature_offsets(&events[note], &file)));
+        let Some((note, places)) = found.find(|(_, places)| !places.is_empty()) else {
+            return false;
+        };
         places.into_iter().for_each(|at| file[at] ^= 1);
         fs::write(&path, file).expect("the file is ours");
 
@@ -69,4 +66,13 @@ impl Simulation {
         stored.retain(|&number| number != note);
         true
     }
+}
+
+/// Free pages may hold older copies of the record, which a repair could find.
+fn signature_offsets(event: &Event, file: &[u8]) -> Vec<usize> {
+    let hex = event.json["sig"].as_str().expect("an event is signed");
+    let byte = |at: usize| u8::from_str_radix(&hex[2 * at..][..2], 16).expect("it is hex");
+    let signature: [u8; 64] = std::array::from_fn(byte);
+    let windows = file.windows(signature.len()).enumerate();
+    windows.filter(|(_, it)| *it == signature).map(|(at, _)| at).collect()
 }
