@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 59] = [
+const REGRESSION_SEEDS: [u64; 60] = [
     40,
     39_555_266,
     200_550_122,
@@ -61,6 +61,7 @@ const REGRESSION_SEEDS: [u64; 59] = [
     9_939_424_579,
     10_782_477_887,
     11_052_358_025,
+    11_789_835_617,
     12_331_455_632,
     17_313_538_000,
 ];

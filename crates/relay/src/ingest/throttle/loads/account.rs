@@ -22,6 +22,9 @@ use crate::ingest::throttle::usual_traffic::{DAY_S, WEEK_DAYS, accrued, idle_rat
 /// An event counts as new if it is dated at most this long before the mirror was last caught up.
 const LATE_S_MAX: u64 = 3_600;
 
+/// A flood is still going on unless it has paused for this long. A nightly run starts after that.
+const FLOOD_PAUSE_S_MAX: u64 = DAY_S / 2;
+
 /// Unless the operator asked for it, a load may bring events that are never evicted up to 1/N of the
 /// size limit, or as much as it brings of others. A flood of them would fill the disk for good.
 const NEVER_EVICTED_DIVISOR: u64 = 4;
@@ -135,8 +138,10 @@ impl Account {
     fn use_credit(&mut self, write: &Write, now: u64) -> bool {
         let day = self.day_of(write, now);
         let used = self.credit_used.get(&day).copied().unwrap_or(0) + write.bytes;
+        // The regular users' reserve is restored first, or a flood would take all of the credit.
+        let flood = self.load.as_ref().filter(|load| now < load.peak_at + FLOOD_PAUSE_S_MAX);
         let is_usual = (self.is_new(write) || self.request != Some(Request::Run))
-            && write.bytes <= self.credit(now)
+            && write.bytes + flood.map_or(0, Load::reserve_used) <= self.credit(now)
             && used <= self.usual.saturating_mul(2);
         if is_usual {
             self.credit_used.insert(day, used);

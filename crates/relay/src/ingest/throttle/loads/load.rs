@@ -106,9 +106,17 @@ impl Load {
         !may_be_active && write.created_at.saturating_add(write.backdated_s) < protected_since
     }
 
+    fn allowed_bytes(&self, claim: Claim) -> u64 {
+        self.allowance_bytes / 64 * claim as u64 + self.own_older_bytes
+    }
+
     pub(super) fn allows(&self, cost: &Cost, claim: Claim) -> bool {
-        let allowed = self.allowance_bytes / 64 * claim as u64 + self.own_older_bytes;
-        cost.displaced == 0 || self.displaced_bytes + cost.displaced <= allowed
+        cost.displaced == 0 || self.displaced_bytes + cost.displaced <= self.allowed_bytes(claim)
+    }
+
+    /// How much has been taken of the part that only regular users may claim.
+    pub(super) fn reserve_used(&self) -> u64 {
+        self.displaced_bytes.saturating_sub(self.allowed_bytes(Claim::New))
     }
 
     pub(super) fn allowance_left(&self) -> u64 {

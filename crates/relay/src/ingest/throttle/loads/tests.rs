@@ -19,6 +19,8 @@ struct Mirror<'a> {
     store: BTreeMap<(u64, u64), bool>,
     arrivals: u64,
     now: u64,
+    /// Whether the next events are from regular users.
+    is_regular: bool,
     rng: &'a mut TestRng,
 }
 
@@ -27,7 +29,7 @@ impl<'a> Mirror<'a> {
     fn new(local: u64, span_s: u64, rng: &'a mut TestRng) -> Self {
         let now = 20_000 * DAY_S + rng.random_range(0..DAY_S);
         let store = (0..local).map(|nth| ((now - nth * span_s / local, nth), true)).collect();
-        Self { account: Account::new(None), store, arrivals: local, now, rng }
+        Self { account: Account::new(None), store, arrivals: local, now, is_regular: false, rng }
     }
 
     /// A full store of 60 days, whose mirror is caught up.
@@ -68,7 +70,7 @@ impl<'a> Mirror<'a> {
             let room = Room { history: &history, bytes_max, free_bytes, now: self.now };
             let write =
                 Write { bytes: EVENT_BYTES, created_at: Timestamp(date), ..Write::default() };
-            if self.account.charge(&write, &room, &|| false, &|| false).is_none() {
+            if self.account.charge(&write, &room, &|| self.is_regular, &|| false).is_none() {
                 left_out += 1;
                 continue;
             }
@@ -123,6 +125,23 @@ fn initial_sync_evicts_at_most_a_quarter_and_is_whole_if_it_evicts_less_than_a_f
         let left_out = mirror.offer(first) + mirror.run(rest);
         assert!(mirror.local() >= local - local / 4, "{} of {local}", mirror.local());
         assert!(left_out == 0 || would_evict >= local / 5, "{left_out} for {would_evict}");
+    });
+}
+
+#[test]
+fn regular_users_get_through_a_flood_of_days_and_everyone_does_the_next_night() {
+    for_seeds(3, |rng| {
+        let mut mirror = Mirror::synced(rng);
+        let period_s = DAY_S / 6;
+        for _ in 0..18 {
+            mirror.now += period_s;
+            let [spam, honest] = [LIMIT / 2, USUAL / 6].map(|count| mirror.dates(count, period_s));
+            assert!(mirror.offer(&spam) > 0);
+            mirror.is_regular = true;
+            assert_eq!(mirror.run(&honest), 0);
+            mirror.is_regular = false;
+        }
+        assert_eq!(mirror.run_after(DAY_S, USUAL), 0);
     });
 }
 
