@@ -188,6 +188,39 @@ fn acknowledged_events_keep_their_seqs_through_power_cuts() {
     });
 }
 
+#[test]
+fn acknowledged_deletion_blocks_its_target_after_a_power_cut() {
+    for_seeds(2, |rng| {
+        let (dir, notes) = (temp_dir(), notes(20, 100));
+        drop(open(dir.path(), Options::default()).expect("a store"));
+        let before = copy_of(dir.path());
+        Disk::default().install();
+        let mut opened = open(dir.path(), Options::default()).expect("a store");
+        let mut acknowledged = Vec::new();
+        for note in notes.chunks(1) {
+            assert!(rng.random() || publish(&mut opened, note));
+            let target = note[0]["id"].as_str().unwrap();
+            let deletion = Factory::unsigned(1).draft(0).kind(5).tag(&["e", target]).build();
+            assert!(publish(&mut opened, &[deletion]));
+            acknowledged.push(now());
+            if rng.random_bool(0.1) {
+                opened.2.commit(Vec::new()).expect("a fold");
+            }
+        }
+        drop(opened);
+        let disk = Disk::end();
+        for &cut in moments(&disk, rng).iter().rev().step_by(7) {
+            let dir = files_after(before.path(), &disk, cut, rng);
+            let (store, ..) = open(dir.path(), Options::default()).expect("the store opens");
+            let snapshot = store.snapshot().expect("a read");
+            for note in &notes[..acknowledged.partition_point(|at| *at <= cut)] {
+                let tombstone = snapshot.tombstone_against(verified(note).view()).expect("a read");
+                assert!(tombstone.is_some(), "cut at {cut:?}");
+            }
+        }
+    });
+}
+
 /// A store whose journal is open and empty.
 fn journaling(dir: &Path) -> Opened {
     let mut opened = open(dir, Options::default()).expect("a store");
