@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 60] = [
+const REGRESSION_SEEDS: [u64; 61] = [
     40,
     39_555_266,
     200_550_122,
@@ -26,6 +26,7 @@ const REGRESSION_SEEDS: [u64; 60] = [
     2_216_703_539,
     2_255_379_708,
     2_264_300_531,
+    2_267_737_673,
     2_334_878_841,
     2_338_456_931,
     2_471_626_938,

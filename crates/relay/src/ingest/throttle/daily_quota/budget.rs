@@ -32,6 +32,10 @@ const SHARE_DIVISOR: u64 = 600;
 /// that it may spend if that is more.
 const ORDINARY_DAY_BYTES: f64 = 49_152.0;
 
+/// Usage includes the days before a flood, so a busy regular user has more than that. They may use the
+/// top fifth of the regulars' reserve: a share is at least this, times the eighth power of what is left of it.
+const BUSY_USER_BYTES: f64 = 4.0 * ORDINARY_DAY_BYTES;
+
 /// A flood can leave a share smaller than one event. Once nothing has been rejected for a while, a share
 /// is at least a few events.
 const CALM_SHARE_BYTES: u64 = 4_096;
@@ -225,7 +229,9 @@ impl Budget {
         let of_own = left[rank] as f64 / reserves[rank] as f64;
         let fraction_left =
             of_own.max(available as f64 / reserves[..=rank].iter().sum::<u64>() as f64);
-        let share_min = (ORDINARY_DAY_BYTES * fraction_left.powi(2)) as u64;
+        let if_busy = if standing == Standing::Regular { BUSY_USER_BYTES } else { 0.0 };
+        let share_min =
+            (ORDINARY_DAY_BYTES * fraction_left.powi(2)).max(if_busy * of_own.powi(8)) as u64;
         let is_calm = self.at.saturating_sub(self.rejected.last_at) >= CALM_AFTER_S;
         let share_min = share_min.max(if is_calm { CALM_SHARE_BYTES } else { 0 });
         let share = (available / SHARE_DIVISOR).max(share_min);

@@ -412,6 +412,22 @@ fn ordinary_day_of_one_user_fits_in_the_rationed_quarter_of_the_smallest_store()
 }
 
 #[test]
+fn regular_user_with_a_busy_day_behind_them_gets_through_a_flood() {
+    for_seeds(1, |rng| {
+        for flood in [OneKey, FreshKeys, AllInboxes] {
+            let mut relay = Relay::new(Path::Addresses, rng);
+            let write = Write { sender: Some(1), ..relay.write(OneRegular) };
+            assert!((0..150).all(|_| relay.offer(RegularsNotes, write)));
+            for _ in 0..FLOOD_EVENTS {
+                let spam = relay.write(flood);
+                relay.offer(flood, spam);
+            }
+            assert!((0..5).all(|_| relay.offer(RegularsNotes, write)), "{flood:?}");
+        }
+    });
+}
+
+#[test]
 fn raising_the_limit_ends_the_rationing() {
     let mut budget = Budget::new(1_000_000, Timestamp(0));
     let write = Write { sender: Some(1), ..Write::default() };
