@@ -218,11 +218,6 @@ bench-part NAME *ARGS:
 bench-collect *ARGS: find-strfry build-programs
     target/release/zeolite-bench collect {{ARGS}}
 
-# Measure clients' OK and delivery latency, both idle and while the relay collects from 4 others (about a minute)
-[private]
-bench-collect-clients *ARGS: build-programs
-    target/release/zeolite-bench collect-clients {{ARGS}}
-
 # Measure authentication, joining and the size of the signed member list on private relays with 100 and 100,000 members (about 2 minutes)
 [private]
 bench-members *ARGS: build-programs

@@ -6,7 +6,7 @@
 //! commands       the command line                dispatch -> cli, run
 //! reports        reports and the results page    figures -> report, plot; cmp
 //! measurements   one module for each workload    schedule -> load, sync, transfer, disk, growth
-//!                                                collect, collect_clients, members, aging
+//!                                                collect, members, aging
 //! testbed        relays, stores and processes    bench -> corpus -> instance -> engine, process
 //! data           scenario and result files       scenario, results, table
 //! ```
@@ -36,7 +36,6 @@ mod reports {
 mod measurements {
     pub mod aging;
     pub mod collect;
-    pub mod collect_clients;
     pub(crate) mod disk;
     mod growth;
     pub mod load;
@@ -75,6 +74,6 @@ mod data {
 pub use commands::dispatch::main;
 pub use commands::{cli, run};
 pub use data::{results, scenario, table};
-pub use measurements::{aging, collect, collect_clients, load, members, sync, transfer};
+pub use measurements::{aging, collect, load, members, sync, transfer};
 pub use reports::{cmp, figures, plot, report};
 pub use testbed::{bench, engine, generator, instance, line, process};

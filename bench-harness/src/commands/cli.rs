@@ -8,7 +8,6 @@ use clap::{Args, Parser, Subcommand};
 use crate::measurements::aging::AgingArgs;
 pub use crate::measurements::collect::CollectArgs;
 pub use crate::measurements::collect::simulation::SimulateCollectArgs;
-use crate::measurements::collect_clients::CollectClientsArgs;
 pub use crate::measurements::members::MembersArgs;
 pub use crate::measurements::sync::options::{Direction, SyncOptions};
 pub use crate::reports::figures::FiguresArgs;
@@ -71,8 +70,6 @@ pub enum Command {
     Run(RunArgs),
     /// Measure the published benchmarks, and write the results page
     Figures(FiguresArgs),
-    /// Measure what collecting from other relays costs the clients of a relay
-    CollectClients(CollectClientsArgs),
     /// Compare the cost of a login and of a join on private relays with 100 and 100,000 members
     Members(MembersArgs),
     /// Send a relay twice as many events as it may keep, and show what grows

@@ -32,7 +32,6 @@ fn execute(matches: &ArgMatches) -> anyhow::Result<ExitCode> {
         Command::SimulateCollect(args) => return collect::run_simulated(&args),
         Command::Run(args) => return run::run_sets(&args),
         Command::Figures(args) => return figures::run(&args),
-        Command::CollectClients(args) => return crate::measurements::collect_clients::run(&args),
         Command::Aging(args) => return crate::measurements::aging::run(&args),
         Command::Members(args) => return members::run(&args),
         Command::List { engine_file } => {

@@ -20,12 +20,8 @@ const BUILT_IN: &[&str] = &[
     include_str!("../../scenarios/ingest.toml"),
     include_str!("../../scenarios/publish.toml"),
     include_str!("../../scenarios/apps.toml"),
-    include_str!("../../scenarios/visits.toml"),
-    include_str!("../../scenarios/visits-private.toml"),
-    include_str!("../../scenarios/visits-paged-in.toml"),
-    include_str!("../../scenarios/visits-memory.toml"),
-    include_str!("../../scenarios/day.toml"),
-    include_str!("../../scenarios/day-apps.toml"),
+    include_str!("../../scenarios/simple.toml"),
+    include_str!("../../scenarios/inbox.toml"),
     include_str!("../../scenarios/query.toml"),
     include_str!("../../scenarios/query-deflate.toml"),
     include_str!("../../scenarios/messenger.toml"),
@@ -36,7 +32,6 @@ const BUILT_IN: &[&str] = &[
     include_str!("../../scenarios/disk-aged.toml"),
     include_str!("../../scenarios/disk-beside.toml"),
     include_str!("../../scenarios/growth.toml"),
-    include_str!("../../scenarios/bulk-read.toml"),
     include_str!("../../scenarios/transfer.toml"),
     include_str!("../../scenarios/reconcile.toml"),
     include_str!("../../scenarios/connections.toml"),
@@ -143,26 +138,17 @@ pub struct CorpusChoice {
     pub unsettled: bool,
     /// The relay's memory limit, including page cache, as a percentage of the store size.
     pub memory_percent: Option<u64>,
-    /// Initial page cache state. If set, the relay runs on the shared store instead of a copy, so
-    /// the workload must be read-only.
-    pub cache: Option<Cache>,
+    /// The workload only reads, so the relay runs on the shared store instead of a copy. The store is
+    /// preloaded by a sequential read, which lets the kernel use large pages.
+    #[serde(default)]
+    pub read_only: bool,
 }
 
 impl CorpusChoice {
     /// Whether the store is pre-populated and must stay in RAM throughout the measurement.
     pub(crate) fn is_in_memory(&self) -> bool {
-        let is_cached = self.cache.map_or(self.import, |cache| cache == Cache::Full);
-        is_cached && !self.unsettled && self.memory_percent.is_none()
+        self.import && !self.unsettled && self.memory_percent.is_none()
     }
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum Cache {
-    /// The store is preloaded by a sequential read, which lets the kernel use large pages.
-    Full,
-    Empty,
 }
 
 /// One load generator invocation against a freshly started relay.

@@ -121,8 +121,8 @@ fn prepare<'a>(
     corpus: &Corpus,
     choice: &CorpusChoice,
 ) -> anyhow::Result<Instance<'a>> {
-    let mut instance = if let Some(cache) = choice.cache {
-        bench.read_only_instance(installed, corpus, cache)?
+    let mut instance = if choice.read_only {
+        bench.read_only_instance(installed, corpus)?
     } else if choice.memory_percent.is_some() {
         let instance = bench.fill(installed, corpus, &WHOLE)?;
         idle_wait::run_until_idle(&instance)?;

@@ -169,6 +169,11 @@ fn plan<'a>(
                     let mut sinks = filter_by_name(&supported, asked.sink.as_deref());
                     sinks.retain(|sink| round == 0 || asked.single_round_sink != Some(sink.name()));
                     for source in filter_by_name(&supported, only_source) {
+                        if let Some(reason) = source.engine.why_not_a_source() {
+                            let relay = format!("{} as the source", source.name());
+                            skip(&relay, &format!("unsupported: {reason}"));
+                            continue;
+                        }
                         for &sink in &sinks {
                             let pair = [source.name(), sink.name()].join(" → ");
                             match sync_setup(scenario, asked, source, sink) {

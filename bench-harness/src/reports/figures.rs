@@ -15,7 +15,6 @@ mod page;
 mod plan;
 mod provenance;
 mod queries;
-mod ranges;
 mod readme;
 mod sections;
 mod subscribers;
@@ -48,8 +47,9 @@ const STORE_CACHE: &str = "store-cache";
 
 const FIGURES_EXAMPLES: &str = "\
 Run it in the root of the sources, on a machine that does nothing else. It needs strfry, cargo, root and 50 GB of
-disk, and takes up to two hours on two cores. nosfry takes part if it is installed. The page, its raw results and the
-tables of README.md are replaced once every section has been measured. If a section fails, the exit code is 1.
+disk, and takes up to two hours on two cores. nosfry and Magnitude take part if they are installed. The page, its raw
+results and the tables of README.md are replaced once every section has been measured. If a section fails, the exit
+code is 1.
 
 Examples:
   STRFRY_BIN=/path/to/strfry NOSFRY_BIN=/path/to/nosfry zeolite-bench figures
@@ -71,7 +71,7 @@ pub struct FiguresArgs {
     #[arg(long, requires = "from")]
     pub retry: bool,
     /// Renew only these sections, in this order, and leave the others as they are.
-    /// The sections from `visits` on are not on the page, and only get a report
+    /// The sections from `simple` on are not on the page, and only get a report
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = section_names())]
     pub only: Vec<String>,
     /// How often each scenario is measured [default: three times for the README, except for strfry

@@ -161,7 +161,6 @@ fn summary(results: &Results, sections: &[(&Scenario, Vec<&Group<'_>>)]) -> Text
             }
             let cell = |relay: &str| match own().find(|group| group.engine == relay) {
                 None => "-".to_owned(),
-                Some(group) if group.is_unsupported() => "unsupported".to_owned(),
                 Some(group) => group.spread(&line.value).map_or("error".to_owned(), |spread| {
                     let value = spread.median * line.scale;
                     number(value, if value < 100.0 { 2 } else { 0 })

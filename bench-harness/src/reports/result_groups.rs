@@ -66,20 +66,11 @@ impl<'a> Group<'a> {
         })
     }
 
-    /// Whether the load generator found that the relay lacks the feature that the case measures.
-    pub(crate) fn is_unsupported(&self) -> bool {
-        self.rows.iter().all(|row| row.report.params.contains_key("unsupported"))
-    }
-
     /// Formats this group as a table row. If every round failed, the error replaces the values.
     pub(crate) fn cells(&self, columns: &[&Column], with_ranges: bool) -> Vec<String> {
         let mut cells = vec![self.case.to_owned(), self.engine.to_owned()];
         if self.passed().next().is_none() {
             cells.push(format!("error: {}", self.failure().unwrap_or_default()));
-            return cells;
-        }
-        if self.is_unsupported() {
-            cells.push("unsupported".to_owned());
             return cells;
         }
         cells.extend(columns.iter().map(|column| match self.spread(&column.value) {

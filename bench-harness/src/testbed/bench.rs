@@ -24,7 +24,7 @@ use super::process::Launcher;
 use super::store_cache::CachedStore;
 use super::{dump_to_corpus, generator, idle_wait};
 use crate::data::results::{Machine, number, utc_timestamp};
-use crate::data::scenario::{Cache, Scenario};
+use crate::data::scenario::Scenario;
 
 /// Starts the name of the temporary directory in which a run keeps its stores.
 pub(crate) const WORK_DIR_PREFIX: &str = "work-";
@@ -174,16 +174,12 @@ impl<'a> Bench<'a> {
         &mut self,
         installed: &'a Installed,
         corpus: &Corpus,
-        cache: Cache,
     ) -> anyhow::Result<Instance<'a>> {
         let filled = self.filled(installed, corpus, WHOLE)?;
         let instance = self.empty_instance(installed)?;
         instance.link_store(&filled.instance.store())?;
-        let was_cached = filled.is_cached.replace(cache == Cache::Full);
-        match cache {
-            Cache::Full if was_cached => {}
-            Cache::Full => instance.warm_page_cache()?,
-            Cache::Empty => instance.drop_page_cache()?,
+        if !filled.is_cached.replace(true) {
+            instance.warm_page_cache()?;
         }
         Ok(instance)
     }

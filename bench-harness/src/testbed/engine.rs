@@ -20,10 +20,11 @@ pub(crate) const ZEOLITE: &str = "zeolite";
 pub(crate) const STRFRY: &str = "strfry";
 
 /// The built-in engine files, in the order in which the first round runs them.
-const BUILT_IN: [&str; 5] = [
+const BUILT_IN: [&str; 6] = [
     include_str!("../../engines/zeolite.toml"),
     include_str!("../../engines/strfry.toml"),
     include_str!("../../engines/nosfry.toml"),
+    include_str!("../../engines/magnitude.toml"),
     include_str!("../../engines/nostr-rs-relay.toml"),
     include_str!("../../engines/rnostr.toml"),
 ];
@@ -68,7 +69,7 @@ pub struct Engine {
     pub compact: Vec<String>,
     #[serde(default)]
     pub sync: Vec<SyncCommand>,
-    /// Scenarios that the relay cannot run, each with the reason.
+    /// Scenarios that the relay cannot run, each with the reason. `sync:source` makes it a sink only.
     #[serde(default)]
     pub unsupported: BTreeMap<String, String>,
 }
@@ -158,6 +159,11 @@ impl Engine {
             }
             None => None,
         }
+    }
+
+    /// Returns the reason why this relay cannot be the source of a sync, or `None` if it can.
+    pub(crate) fn why_not_a_source(&self) -> Option<&str> {
+        self.unsupported.get("sync:source").map(String::as_str)
     }
 
     pub fn sync_command(&self, mechanism: Mechanism) -> Option<&SyncCommand> {

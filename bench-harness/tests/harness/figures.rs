@@ -91,7 +91,7 @@ fn section_from_another_run_is_named_with_its_own_commit() {
 
 #[test]
 fn section_that_is_not_on_the_page_leaves_it_unchanged() {
-    for section in ["visits", "day", "messenger", "search"] {
+    for section in ["simple", "inbox", "messenger", "search"] {
         let (readme, page) = regenerate(section, &[]);
         assert!(readme == README && page == PAGE, "{section}");
     }
@@ -146,14 +146,6 @@ fn failed_download_is_published_with_dashes_and_its_reason() {
     assert!(page.contains("run of strfry → strfry failed: it was cut off.\n"), "{page}");
 }
 
-#[test]
-fn several_rounds_add_their_range_to_the_page_but_not_the_readme() {
-    let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
-    let (readme, page) = regenerate("sync", &rows);
-    let range = "| strfry → zeolite | NIP-77 | 600 | 0 | 2.00–9.00 | 66.7–300 | 7.00 |";
-    assert!(page.contains(range) && !readme.contains("2.00–9.00"), "{page}");
-}
-
 /// Rows for a store larger than RAM: the disk's speed, and each case with its report.
 fn disk_rows(scenario: &str, relay: &str, round: u32, cases: &[(&str, Value)]) -> Vec<Value> {
     let disk = json!({"store_mb": 900, "memory_mb": 180, "read_ms": 0.5, "mb_per_s": 250});
@@ -195,22 +187,12 @@ fn geometric_mean_is_the_median_of_the_rounds_means() {
 }
 
 #[test]
-fn every_value_on_the_page_lies_within_its_range() {
-    let number = |cell: &str| cell.trim().replace(',', "").parse::<f64>().ok();
-    let blocks: Vec<&str> = blocks(PAGE).collect();
-    let mut checked = 0;
-    for window in blocks.windows(3).filter(|window| window[1].starts_with("<details>")) {
-        let [values, ranges] = [window[0], window[2]].map(|table| table.lines());
-        if values.clone().count() != ranges.clone().count() {
-            continue;
-        }
-        for (value, range) in values.zip(ranges).flat_map(|(a, b)| a.split('|').zip(b.split('|'))) {
-            let Some((low, high)) = range.split_once('–') else { continue };
-            assert!((number(low)..=number(high)).contains(&number(value)), "{value} in {range}");
-            checked += 1;
-        }
-    }
-    assert!(checked > 100, "{checked}");
+fn ratio_is_against_the_best_of_all_peers() {
+    let mut rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
+    rows.push(sync_row("sync", "strfry", "magnitude", 0, 6.0));
+    let (_, page) = regenerate("sync", &rows);
+    assert!(page.contains("| zeolite | strfry | nosfry | magnitude | ratio | rounds |"), "{page}");
+    assert!(page.contains("| higher | 200 | 10.0 | - | 100 | 2.00 | 1 |\n"), "{page}");
 }
 
 #[test]
@@ -308,9 +290,9 @@ fn readme_ratios_match_the_values_in_their_rows() {
     assert!(!rows.is_empty());
     for row in rows {
         let cells: Vec<&str> = row.trim_matches('|').split('|').map(str::trim).collect();
-        let [_, _, better, ours, strfry, nosfry, ratio, _] = cells[..] else { panic!("{row}") };
+        let [_, _, better, ours, ref peers @ .., ratio, _] = cells[..] else { panic!("{row}") };
         let ours = number(ours).unwrap();
-        let peers = [strfry, nosfry].into_iter().filter_map(number);
+        let peers = peers.iter().copied().filter_map(number);
         let expected = match better {
             "lower" => peers.reduce(f64::min).unwrap() / ours,
             "higher" => ours / peers.reduce(f64::max).unwrap(),
@@ -335,7 +317,7 @@ fn readme_has_no_measurements_outside_generated_blocks() {
 }
 
 #[test]
-fn results_page_has_no_targets_and_one_number_or_range_per_cell() {
+fn results_page_has_no_targets_and_one_number_per_cell() {
     for word in ["target", "| met |", "MISSED"] {
         assert!(!PAGE.contains(word), "{word}");
     }
@@ -346,7 +328,7 @@ fn results_page_has_no_targets_and_one_number_or_range_per_cell() {
             let numeric = cells(lines[1]).zip(cells(line)).filter(|(rule, _)| rule.ends_with(':'));
             for (_, cell) in numeric {
                 let digits = cell.trim_end_matches(" %").replace(',', "");
-                let is_numeric = digits.splitn(2, '–').all(|end| end.parse::<f64>().is_ok());
+                let is_numeric = digits.parse::<f64>().is_ok();
                 assert!(["", "-"].contains(&cell) || is_numeric, "{line}");
             }
         }

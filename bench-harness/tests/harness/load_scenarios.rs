@@ -1,4 +1,4 @@
-//! Small-scale runs of `visits` and `day` against the workspace's relay binary.
+//! Small-scale runs of load scenarios against the workspace's relay binary.
 
 use std::fs;
 use std::path::Path;
@@ -46,16 +46,15 @@ fn second_scenario_reuses_cached_store() {
         return;
     }
     let rig = Rig::new();
-    let reading = "corpus = { events = 2000, import = true, cache = 'full' }";
-    let visits = "visits --queries 10 --warm-up 5 --compression";
-    let (cases, log) = run(&rig, "out", reading, visits);
-    assert_eq!(cases.len(), 10);
+    let reading = "corpus = { events = 2000, import = true, read_only = true }";
+    let (cases, log) = run(&rig, "out", reading, "apps --simple --scale 0.02 --compression");
+    assert_eq!(cases.len(), 13);
     assert!(log.contains("importing"), "{log}");
-    assert!(rig.page().contains("| CPU | zeolite |\n|---|---:|\n| home-feed deflate | "));
+    assert!(rig.page().contains("| CPU | zeolite |\n|---|---:|\n| newest-1 deflate | "));
 
-    let day = "day --clients 10,20 --seconds 0.5 --open-every-s 2 --publish-every-s 1";
-    let (cases, log) = run(&rig, "day", "corpus = { events = 2000, import = true }", day);
-    assert_eq!((&*cases[0], &*cases[cases.len() - 1]), ("n=10", "served"));
+    let writing = "corpus = { events = 2000, import = true }";
+    let (cases, log) = run(&rig, "copy", writing, "query --only small --seconds 0.01");
+    assert_eq!(cases, ["small"]);
     assert!(!log.contains("importing"), "{log}");
 }
 
@@ -65,7 +64,7 @@ fn private_inbox_queries_pass_with_auth() {
         return;
     }
     let settings = "private_kinds = true\n\
-        corpus = { shape = 'messenger-v1', events = 1000, import = true, cache = 'empty' }";
+        corpus = { shape = 'messenger-v1', events = 1000, import = true, read_only = true }";
     let (cases, _) = run(&Rig::new(), "out", settings, "messenger --visits 8");
     assert_eq!(cases, ["inbox", "channel", "inbox-sync"]);
 }
@@ -76,8 +75,9 @@ fn store_populated_over_websocket_is_cached_separately() {
         return;
     }
     let rig = Rig::new();
-    let settings = "corpus = { events = 1000, import = true, over_sockets = true, cache = 'full' }";
-    let (_, log) = run(&rig, "out", settings, "visits --queries 3 --warm-up 1");
+    let settings =
+        "corpus = { events = 1000, import = true, over_sockets = true, read_only = true }";
+    let (_, log) = run(&rig, "out", settings, "apps --simple --scale 0.01");
     assert!(log.contains("publishing") && !log.contains("importing"), "{log}");
     assert!(rig.path("stores/zeolite-network-v2-1000-published/origin.txt").exists());
     assert!(rig.results().rows.iter().all(|row| row.value("params.store_locked").is_some()));

@@ -9,14 +9,12 @@ use crate::corpus::{SEED, Shape};
 use crate::drivers::apps::Apps;
 use crate::drivers::bulk::Bulk;
 use crate::drivers::crash::Crash;
-use crate::drivers::day::Day;
 use crate::drivers::ingest::Ingest;
 use crate::drivers::live::Live;
 use crate::drivers::messenger::Messenger;
 use crate::drivers::query::Query;
 use crate::drivers::search::Search;
 use crate::drivers::sync::Sync;
-use crate::drivers::visits::Visits;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -38,7 +36,7 @@ Examples:
   zeolite-load run live --url ws://127.0.0.1:7447 --subscribers 100,1000
   zeolite-load run ingest --corpus network.ndjson --shape 64x50 --pid 4711
   zeolite-load run query --corpus network.ndjson > rows.jsonl
-  zeolite-load run visits --corpus network.ndjson --pid 4711
+  zeolite-load run apps --corpus network.ndjson --pid 4711 --simple
   zeolite-load run apps --corpus network.ndjson --pid 4711 --compression --only feed,jumble-login
   zeolite-load corpus generate --corpus messenger --events 100000 --out wraps.ndjson
   zeolite-load run messenger --corpus wraps.ndjson --compression
@@ -98,10 +96,6 @@ pub enum Scenario {
     Sync(Sync),
     /// Publishing while the relay is killed and started again
     Crash(Crash),
-    /// What apps ask about people and notes, no filter twice: the relay's CPU time for each query
-    Visits(Visits),
-    /// More and more clients with open feeds, while some publish and others open the app
-    Day(Day),
     /// Requests and whole visits as real apps make them: the relay's CPU time and bytes for each
     Apps(Apps),
     /// One client pipelines old or new events; measures what that costs another publisher

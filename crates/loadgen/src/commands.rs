@@ -13,7 +13,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::cli::{Cli, Command, CorpusCommand, Scenario};
 use crate::corpus;
 use crate::drivers::{
-    apps, block_on, bulk, crash, day, ingest, live, messenger, now, query, search, sync, visits,
+    apps, block_on, bulk, crash, ingest, live, messenger, now, query, search, sync,
 };
 use crate::null_server;
 use crate::report::{Report, Status};
@@ -87,10 +87,8 @@ pub fn run_scenario(target: &Target, scenario: &Scenario, emit: &mut dyn FnMut(R
         Scenario::Search(args) => search::run(target, args, emit),
         Scenario::Sync(args) => sync::run(target, args, emit),
         Scenario::Crash(args) => crash::run(target, args, emit),
-        Scenario::Visits(args) => visits::run(target, args, emit),
         Scenario::Apps(args) => apps::run(target, args, emit),
         Scenario::Bulk(args) => bulk::run(target, args, emit),
-        Scenario::Day(args) => day::run(target, args, emit),
     }
 }
 

@@ -23,29 +23,12 @@ impl CpuWatch {
 
     /// Returns the CPU time that the process has used since [`start`](Self::start).
     pub fn elapsed(&self) -> anyhow::Result<Duration> {
-        Ok(self.elapsed_by_id()?.map(|(_, time)| time).sum())
-    }
-
-    pub(crate) fn elapsed_by_thread(&self) -> anyhow::Result<Vec<ThreadTime>> {
-        let process = Process::new(i32::try_from(self.pid)?)?;
-        let threads = self.elapsed_by_id()?.filter_map(|(thread, time)| {
-            let name = process.task_from_tid(thread).ok()?.stat().ok()?.comm;
-            Some(ThreadTime { name, time })
-        });
-        Ok(threads.collect())
-    }
-
-    fn elapsed_by_id(&self) -> anyhow::Result<impl Iterator<Item = (i32, Duration)>> {
-        Ok(thread_times_ns(self.pid)?.into_iter().map(|(thread, ns)| {
+        let elapsed = thread_times_ns(self.pid)?.into_iter().map(|(thread, ns)| {
             let start_ns = self.start_ns.get(&thread).copied().unwrap_or(0);
-            (thread, Duration::from_nanos(ns.saturating_sub(start_ns)))
-        }))
+            Duration::from_nanos(ns.saturating_sub(start_ns))
+        });
+        Ok(elapsed.sum())
     }
-}
-
-pub(crate) struct ThreadTime {
-    pub(crate) name: String,
-    pub(crate) time: Duration,
 }
 
 fn thread_times_ns(pid: u32) -> anyhow::Result<HashMap<i32, u64>> {

@@ -6,7 +6,6 @@
 pub(crate) mod apps;
 pub(crate) mod bulk;
 pub(crate) mod crash;
-pub(crate) mod day;
 pub(crate) mod ingest;
 pub(crate) mod live;
 pub(crate) mod messenger;
@@ -16,7 +15,6 @@ mod query_series;
 mod result_diff;
 pub(crate) mod search;
 pub(crate) mod sync;
-pub(crate) mod visits;
 mod weighted_sampling;
 
 use std::future::Future;

@@ -15,7 +15,7 @@ use anyhow::{Context, bail, ensure};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::{sleep_until, timeout};
+use tokio::time::timeout;
 use zeolite_proto::{Event, EventId};
 use zeolite_websocket::{Decoder, Inflater, Message as Frame, Opcode, Role, push_masked};
 
@@ -126,8 +126,6 @@ pub(crate) struct CountResponse {
     pub(crate) events: u64,
     /// Time from sending the request to receiving the count.
     pub(crate) latency: Duration,
-    /// Bytes received on the wire.
-    pub(crate) bytes: usize,
 }
 
 /// The error for a request that the relay rejected with `CLOSED` or `NEG-ERR`.
@@ -145,16 +143,6 @@ impl fmt::Display for RequestRejected {
     }
 }
 
-/// The error for a message type that the relay doesn't support. Holds the text of its `NOTICE`.
-#[derive(Debug)]
-pub(crate) struct Unsupported(String);
-
-impl fmt::Display for Unsupported {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "unsupported: the relay says {:?}", self.0)
-    }
-}
-
 pub(crate) struct Socket {
     read: OwnedReadHalf,
     sender: Sender,
@@ -167,8 +155,6 @@ pub(crate) struct Socket {
     challenge: Option<String>,
     /// Whether compression was offered and the relay did not agree.
     pub(crate) was_compression_declined: bool,
-    /// Read rate limit, for simulating a slow client.
-    pub(crate) bytes_per_s: Option<f64>,
 }
 
 impl Socket {
@@ -237,7 +223,6 @@ impl Socket {
             requests: 0,
             challenge,
             was_compression_declined: target.compression && !head.contains("permessage-deflate"),
-            bytes_per_s: None,
         })
     }
 
@@ -316,11 +301,7 @@ impl Socket {
             bytes += read?;
             // strfry 1.0 responds to `COUNT` with this notice.
             if let Some(notice) = notice.take_if(|text| text.ends_with("unknown cmd")) {
-                bail!(Unsupported(notice));
-            }
-            if let Some(bytes_per_s) = self.bytes_per_s {
-                let due = begin + Duration::from_secs_f64(bytes as f64 / bytes_per_s);
-                sleep_until(due.into()).await;
+                bail!("unsupported: the relay says {notice:?}");
             }
         }
         Ok(bytes)
@@ -381,9 +362,9 @@ impl Socket {
             };
             true
         });
-        let bytes = counting.await?;
+        counting.await?;
         match outcome {
-            Ok((events, latency)) => Ok(CountResponse { events, latency, bytes }),
+            Ok((events, latency)) => Ok(CountResponse { events, latency }),
             Err(reason) => bail!(RequestRejected { request: text, reason, ids: Vec::new() }),
         }
     }

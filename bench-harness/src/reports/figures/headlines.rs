@@ -7,17 +7,34 @@ use super::plan::DISK_APPS_SCENARIO;
 use super::queries::{CPU, requests};
 use super::tables::{Metric, RATE, RELAYS, Rows, rounded, rounded_or_dash};
 use super::writes::{ONE_AT_A_TIME_CASE, PUBLISH_CASE, RATE_UNTIL_IDLE};
+use crate::data::text_table::TextTable;
 use crate::reports::result_groups::Group;
 use crate::testbed::engine::STRFRY;
 
-pub(super) const HEADER: &str = "\
-| workload | measure | better | zeolite | strfry | nosfry | ratio | rounds |
-|---|---|---|---:|---:|---:|---:|---:|";
+/// The cells of one row: three labels, a value for each of [`RELAYS`], the ratio and the rounds.
+pub(super) type Headline = Vec<String>;
+
+const LABELS: [&str; 3] = ["workload", "measure", "better"];
 
 const SYNC_MEASURE: &str = "events/s, excluding search indexing";
 
+/// Builds the summary table, without the relays that took no part.
+pub(super) fn table<'a>(headlines: impl Iterator<Item = &'a Headline>) -> TextTable {
+    let headings = [&LABELS[..], &RELAYS, &["ratio", "rounds"]].concat();
+    let mut table = TextTable::new(headings, LABELS.len());
+    table.lines.extend(headlines.cloned());
+    for column in (LABELS.len()..LABELS.len() + RELAYS.len()).rev() {
+        if table.lines[1..].iter().all(|line| line[column] == "-") {
+            for line in &mut table.lines {
+                line.remove(column);
+            }
+        }
+    }
+    table
+}
+
 /// Returns a scenario's rows of the summary table, if it has any.
-pub(super) fn lines(run: &[Group<'_>], rows: &Rows<'_>) -> anyhow::Result<Vec<String>> {
+pub(super) fn lines(run: &[Group<'_>], rows: &Rows<'_>) -> anyhow::Result<Vec<Headline>> {
     let events = rows.events();
     let line = match rows.scenario {
         "apps" => {
@@ -62,7 +79,7 @@ pub(super) fn lines(run: &[Group<'_>], rows: &Rows<'_>) -> anyhow::Result<Vec<St
 }
 
 /// Compares zeolite's NIP-77 sync with the faster of strfry's two methods.
-fn against_fastest_method<'a>(mut rows: Rows<'a>, paged: &Rows<'a>) -> anyhow::Result<String> {
+fn against_fastest_method<'a>(mut rows: Rows<'a>, paged: &Rows<'a>) -> anyhow::Result<Headline> {
     let sync_rate = rows.mean(STRFRY, RATE)?;
     let is_faster = |group: &&Group<'_>| group.median(RATE.path) > Some(sync_rate);
     let mut method = "`sync`";
@@ -76,10 +93,11 @@ fn against_fastest_method<'a>(mut rows: Rows<'a>, paged: &Rows<'a>) -> anyhow::R
 }
 
 /// Formats one summary row. `text` describes the metric.
-fn line(workload: &str, rows: &Rows<'_>, metric: Metric, text: &str) -> anyhow::Result<String> {
+fn line(workload: &str, rows: &Rows<'_>, metric: Metric, text: &str) -> anyhow::Result<Headline> {
     let better = if metric.is_rate() { "higher" } else { "lower" };
     let values = RELAYS.map(|relay| rounded_or_dash(rows.mean(relay, metric).ok()));
     let ratio = rounded(rows.ratio(metric)?.context("no peer was measured")?);
     let rounds = rows.groups.iter().map(|group| group.rounds()).min().unwrap_or(0);
-    Ok(format!("| {workload} | {text} | {better} | {} | {ratio} | {rounds} |", values.join(" | ")))
+    let labels = [workload, text, better].map(str::to_owned);
+    Ok([&labels[..], &values, &[ratio, rounds.to_string()]].concat())
 }

@@ -2,13 +2,13 @@
 
 use anyhow::{Context, bail, ensure};
 
+use super::headlines::{self, Headline};
 use super::plan::{
-    DISK_APPS_SCENARIO, DISK_SCENARIO, MBIT_PER_S, MIXED_WORKLOAD, ROUND_TRIP_MS,
-    SLOW_PAGED_SCENARIO, SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
+    DISK_APPS_SCENARIO, DISK_SCENARIO, MBIT_PER_S, ROUND_TRIP_MS, SLOW_PAGED_SCENARIO,
+    SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
 };
 use super::provenance::Provenance;
 use super::tables::{NULL_SERVER, RELAYS, Rows};
-use super::{headlines, ranges};
 use crate::data::results::Results;
 use crate::data::scenario::Scenario;
 use crate::data::text_table::TextTable;
@@ -27,7 +27,7 @@ pub(super) type MakeTables = fn(&[Group<'_>]) -> anyhow::Result<Vec<TextTable>>;
 #[derive(Default)]
 pub(super) struct RenderedSection {
     pub(super) text: String,
-    pub(super) headlines: Vec<String>,
+    pub(super) headlines: Vec<Headline>,
     /// The section's charts, as `(file name, SVG source)`.
     pub(super) charts: Vec<(String, String)>,
     pub(super) provenance: Provenance,
@@ -44,8 +44,7 @@ pub(super) fn checked_groups(results: &Results) -> anyhow::Result<Vec<Group<'_>>
     // The open-loop workloads may overload another relay, and `strfry download` may lose its
     // connection. The page reports those failures.
     let may_fail = |group: &Group<'_>| {
-        [MIXED_WORKLOAD, DISK_SCENARIO, "sync-paged"].contains(&group.scenario)
-            && group.engine != ZEOLITE
+        [DISK_SCENARIO, "sync-paged"].contains(&group.scenario) && group.engine != ZEOLITE
     };
     for group in groups.iter().filter(|group| !may_fail(group)) {
         if let Some(failure) = group.failure() {
@@ -66,8 +65,8 @@ pub(super) fn render(
     let conditions = describe_rounds(&groups) + describe_unlocked_stores(&groups);
     let mut text = template.replace("{rounds}", &conditions);
     text = text.replace("{failures}", &describe_failures(&groups));
-    for table in ranges::tables_with_ranges(&groups, make_tables)? {
-        text = text.replacen("{table}", &table, 1);
+    for table in make_tables(&groups)? {
+        text = text.replacen("{table}", &table.markdown(), 1);
     }
     let mut headlines = Vec::new();
     let mut charts = Vec::new();

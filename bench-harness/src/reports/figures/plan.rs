@@ -43,7 +43,6 @@ const VARIANTS: [(&str, &str, &str); 5] = [
     (SMALL_RECONCILE_SCENARIO, "reconcile", "Reconciliation of a smaller set"),
 ];
 
-pub(super) const MIXED_WORKLOAD: &str = "day-apps";
 pub(super) const FIRST_COPY_SCENARIO: &str = "first-copy";
 pub(super) const DISK_SCENARIO: &str = "disk";
 pub(super) const DISK_APPS_SCENARIO: &str = "disk-apps";
@@ -91,8 +90,8 @@ const SCENARIO_PLAN: &[(&str, &str, Option<u64>, u32)] = &[
     ("disk-apps", DISK_APPS_SCENARIO, Some(LARGER_THAN_RAM_EVENTS), README_ROUNDS),
     ("disk", DISK_SCENARIO, Some(LARGER_THAN_RAM_EVENTS), 1),
     ("growth", GROWTH_SCENARIO, None, 1),
-    ("visits", "visits", None, 2),
-    ("day", MIXED_WORKLOAD, None, 1),
+    ("simple", "simple", Some(200_000), README_ROUNDS),
+    ("inbox", "inbox", None, 1),
     ("messenger", "messenger", Some(200_000), 2),
     ("search", "search", None, 1),
 ];

@@ -76,8 +76,8 @@ pub(super) const SECTIONS: &[Section] = &[
 
 /// Report-only benchmarks that `--only` accepts.
 pub(super) const REPORT_ONLY_SECTIONS: &[Section] = &[
-    section("visits", "", ReportOnly),
-    section("day", "", ReportOnly),
+    section("simple", "", ReportOnly),
+    section("inbox", "", ReportOnly),
     section("messenger", "", ReportOnly),
     section("search", "", ReportOnly),
     section("sync-running", "", ReportOnly),
@@ -241,10 +241,9 @@ pub(super) fn render_page(folder: &Path) -> anyhow::Result<Page> {
         rendered.extend(section.render(folder).with_context(failure)?.map(|it| (section.name, it)));
     }
     let provenances: Vec<_> = rendered.iter().map(|(name, it)| (*name, &it.provenance)).collect();
-    let mut summary = vec![headlines::HEADER];
-    summary.extend(rendered.iter().flat_map(|(_, it)| &it.headlines).map(String::as_str));
+    let summary = headlines::table(rendered.iter().flat_map(|(_, it)| &it.headlines));
     let values =
-        [("provenance", provenance::paragraph(&provenances)), ("headlines", summary.join("\n"))];
+        [("provenance", provenance::paragraph(&provenances)), ("headlines", summary.markdown())];
     let mut page = Page { text: engine::fill(introduction, &values), charts: Vec::new() };
     for (_, section) in rendered {
         page.text += &section.text;

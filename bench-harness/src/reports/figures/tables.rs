@@ -9,9 +9,10 @@ use crate::reports::result_groups::{Group, corpus_of};
 use crate::testbed::engine::{STRFRY, ZEOLITE};
 
 pub(super) const NOSFRY: &str = "nosfry";
+pub(super) const MAGNITUDE: &str = "magnitude";
 
-/// The relays compared on the results page. nosfry is optional.
-pub(super) const RELAYS: [&str; 3] = [ZEOLITE, STRFRY, NOSFRY];
+/// The relays compared on the results page. The last two are optional.
+pub(super) const RELAYS: [&str; 4] = [ZEOLITE, STRFRY, NOSFRY, MAGNITUDE];
 
 /// The server that only forwards events. The fan-out section shows it as the floor.
 pub(super) const NULL_SERVER: &str = "null-server";
@@ -98,8 +99,7 @@ impl<'a> Rows<'a> {
 
     /// Whether `relay` is a peer that does not support `case`, or failed it in every round.
     fn is_unmeasured(&self, case: &str, relay: &str) -> bool {
-        let has_no_values =
-            |group: &Group<'_>| group.is_unsupported() || group.passed().next().is_none();
+        let has_no_values = |group: &Group<'_>| group.passed().next().is_none();
         relay != ZEOLITE && self.group(case, relay).is_none_or(has_no_values)
     }
 

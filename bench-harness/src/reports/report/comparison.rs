@@ -23,9 +23,6 @@ pub(super) fn table(comparison: &Comparison, groups: &[&Group<'_>]) -> TextTable
         let cell = |relay: &str, column: &Column| match value(relay, column) {
             Some(value) => number(value, column.digits),
             None if find(relay).and_then(|group| group.failure()).is_some() => "error".to_owned(),
-            None if find(relay).is_some_and(|group| group.is_unsupported()) => {
-                "unsupported".to_owned()
-            }
             None => "-".to_owned(),
         };
         let ratio = |relay: &str| {

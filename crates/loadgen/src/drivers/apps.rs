@@ -5,13 +5,16 @@
 //!                                   +--> scripts --------+    their matches
 //! ```
 
-pub(super) mod check;
-pub(super) mod client;
+mod check;
+mod client;
+mod corpus_index;
 mod filters;
-pub(super) mod population;
-pub(super) mod request;
+mod plan_cache;
+mod population;
+mod request;
 mod request_types;
-pub(super) mod scripts;
+mod scripts;
+mod simple_queries;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -19,19 +22,18 @@ use std::time::Duration;
 use anyhow::ensure;
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use rustc_hash::FxHashSet;
 use serde::{Deserialize, Serialize};
 
 use self::client::{Reply, send_requests, send_requests_for};
+use self::corpus_index::Index;
 use self::population::Population;
 use self::request::Request;
 use self::request_types::REQUEST_TYPES;
 use self::scripts::SESSION_SCRIPTS;
+use self::simple_queries::SIMPLE_QUERIES;
 use super::block_on;
 use super::query::warn_if_uncompressed;
 use super::query_series::{self, QuerySeries};
-use super::visits::corpus_index::{Index, Scope};
-use super::visits::plan_cache;
 use crate::corpus::Manifest;
 use crate::report::{Report, Status};
 use crate::result_row::Row;
@@ -63,13 +65,16 @@ pub struct Apps {
     /// Measure the single requests only
     #[arg(long)]
     no_visits: bool,
+    /// Measure twelve plain filters instead, such as by kind, by id and by time
+    #[arg(long)]
+    simple: bool,
     /// Time limit in seconds for each single-request case
     #[arg(long, value_name = "S")]
     stop_after_s: Option<u64>,
 }
 
 fn case_names() -> PossibleValuesParser {
-    let singles = REQUEST_TYPES.iter().map(|request_type| request_type.name);
+    let singles = REQUEST_TYPES.iter().chain(&SIMPLE_QUERIES).map(|request_type| request_type.name);
     PossibleValuesParser::new(singles.chain(SESSION_SCRIPTS.iter().map(|script| script.name)))
 }
 
@@ -133,11 +138,17 @@ pub(crate) fn run(target: &Target, args: &Apps, emit: &mut dyn FnMut(Report)) {
 
 fn prepare(args: &Apps) -> anyhow::Result<Plan> {
     let scale = args.scale;
+    for name in &args.only {
+        let is_simple = SIMPLE_QUERIES.iter().any(|query| query.name == name);
+        let remedy = if is_simple { "add" } else { "remove" };
+        ensure!(is_simple == args.simple, "to measure {name}, {remedy} --simple");
+    }
     ensure!(scale > 0.0 && scale <= SCALE_MAX, "--scale must be above 0 and at most {SCALE_MAX}");
     let Some(file) = &args.keep else { return generate(args, scale) };
     // Always cache a plan of at least full size, so that scaled-down runs can share its file.
     let scale = scale.max(1.0);
-    let description = format!("apps at scale {scale} on {} %", args.held.unwrap_or(100));
+    let cases = if args.simple { "simple queries" } else { "apps" };
+    let description = format!("{cases} at scale {scale} on {} %", args.held.unwrap_or(100));
     plan_cache::load_or_generate(file, &args.corpus, &description, || generate(args, scale))
 }
 
@@ -146,14 +157,18 @@ fn generate(args: &Apps, scale: f64) -> anyhow::Result<Plan> {
         Some(percent) => (Manifest::beside(&args.corpus)?.events * percent / 100) as usize,
         None => usize::MAX,
     };
-    let index = Index::read_first(&args.corpus, events, Scope::Everything)?;
+    let index = Index::read_first(&args.corpus, events)?;
     let population = Population::new(&index)?;
-    let singles = REQUEST_TYPES.iter().map(|request_type| {
+    let (request_types, scripts) = match args.simple {
+        true => (&SIMPLE_QUERIES, &[][..]),
+        false => (&REQUEST_TYPES, &SESSION_SCRIPTS[..]),
+    };
+    let singles = request_types.iter().map(|request_type| {
         Case::new(request_type.name, request_type.count, scale, |count| {
             request_type.generate(&population, count)
         })
     });
-    let visits = SESSION_SCRIPTS.iter().map(|script| {
+    let visits = scripts.iter().map(|script| {
         let generate =
             |count| (0..count).map(|number| script.generate(&population, number)).collect();
         Case::new(script.name, script.count, scale, generate)
@@ -245,7 +260,7 @@ async fn report(
     let exchanges = replies.iter().flat_map(|reply| &reply.exchanges);
     let sent: usize = exchanges.map(|exchange| exchange.sent).sum();
     let empty = replies.iter().filter(|reply| reply.ids.is_empty()).count();
-    let wrong = check::incorrect_replies(requests, replies, &FxHashSet::default());
+    let wrong = check::incorrect_replies(requests, replies);
     row.figure("bytes_per_request", sent as f64 / replies.len() as f64)
         .figure("empty_share", empty as f64 / replies.len() as f64)
         .check_empty("wrong_answers", &wrong);

@@ -25,14 +25,14 @@ use crate::socket::{Socket, Target};
 
 /// Maximum connections per loopback source IP. Each IP has 28,232 ephemeral ports, and the previous
 /// measurement's ports stay in TIME-WAIT for a minute.
-pub(super) const SOCKETS_PER_SOURCE: usize = 8_000;
+const SOCKETS_PER_SOURCE: usize = 8_000;
 
 /// Index of the first loopback source IP for publishers, and for misbehaving clients.
 const PUBLISHER_IP_OFFSET: usize = 10;
 const MISBEHAVING_IP_OFFSET: usize = 1_000;
 
 /// Maximum concurrent connection attempts. Relays have a listen backlog of at least 128.
-pub(super) const CONNECTING_MAX: usize = 64;
+const CONNECTING_MAX: usize = 64;
 
 /// How long to watch for unexpected deliveries after the last expected one.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
@@ -192,7 +192,7 @@ async fn subscribe(
 }
 
 /// Reads all sockets concurrently, calling `on` with the socket index, message and arrival time.
-pub(super) async fn listen(
+async fn listen(
     sockets: &mut [Socket],
     problems: &RefCell<Vec<String>>,
     on: impl Fn(usize, Message<'_>, Instant),

@@ -26,7 +26,7 @@ pub struct Query {
     /// The corpus that the relay holds
     #[arg(long, value_name = "FILE")]
     pub corpus: PathBuf,
-    /// Only these questions; `everything` is asked only by name
+    /// Only these questions
     #[arg(long, value_name = "NAME,..", value_delimiter = ',')]
     pub only: Vec<String>,
     /// Seconds of each question on one socket, and again on several
@@ -35,9 +35,6 @@ pub struct Query {
     /// Sockets of the second half
     #[arg(long, value_name = "N", default_value_t = 8)]
     pub sockets: usize,
-    /// How fast each socket reads; without it, as fast as it can
-    #[arg(long, value_name = "N")]
-    pub mb_per_s: Option<f64>,
     /// Leave out the COUNT of each question, which can take minutes in a store on disk
     #[arg(long)]
     pub no_count: bool,
@@ -52,12 +49,10 @@ pub(crate) fn run(target: &Target, args: &Query, emit: &mut dyn FnMut(Report)) {
         Err(error) => return emit(Row::new("query", "corpus", target).close(Err(error))),
     };
     for (name, filter) in benchmark_filters(&corpus) {
-        let is_named = args.only.iter().any(|only| only == name);
-        if !is_named && (!args.only.is_empty() || name == "everything") {
+        if !args.only.is_empty() && !args.only.iter().any(|only| only == name) {
             continue;
         }
-        let pace = args.mb_per_s.map_or(String::new(), |speed| format!(" at {speed} MB/s"));
-        let mut row = Row::new("query", format!("{name}{pace}"), target);
+        let mut row = Row::new("query", name, target);
         row.param("filter", filter.chars().take(400).collect::<String>());
         let outcome = block_on(measure(target, args, &corpus, &filter, &mut row));
         emit(row.close(outcome));
@@ -176,7 +171,6 @@ async fn repeat_query(
     let mut sockets = try_join_all((0..sockets).map(|_| Socket::connect(target, 0))).await?;
     let (begin, stats) = (Instant::now(), RefCell::<ResponseStats>::default());
     let pending_response = sockets.iter_mut().map(async |socket| {
-        socket.bytes_per_s = args.mb_per_s.map(|speed| speed * 1e6);
         loop {
             let response = socket.fetch(filter).await?;
             stats.borrow_mut().record(&response, response.ids == ids);

@@ -23,9 +23,6 @@ pub(super) const CPU_METRIC: &str = "cpu_us_per_query";
 pub(super) const BASELINE_METRIC: &str = "floor_us_per_query";
 pub(super) const BYTES_METRIC: &str = "bytes_per_answer";
 
-/// Name of the row parameter that marks a case as skipped because the relay doesn't support it.
-pub(super) const UNSUPPORTED_PARAM: &str = "unsupported";
-
 /// Time for the relay to handle the last `CLOSE` and go idle, so that its CPU time is up to date.
 const SETTLE_TIME: Duration = Duration::from_millis(20);
 
@@ -40,7 +37,7 @@ const PAGE_BYTES: f64 = 4096.0;
 pub(super) struct QuerySeries {
     meter: Option<ResourceMeter>,
     times: LatencyHistogram,
-    /// Total number of events returned by `REQ`, counted by `COUNT` or found missing by NIP-77.
+    /// Total number of events returned by `REQ` or found missing by NIP-77.
     events: u64,
     exchanges: Vec<ExchangeSize>,
     unverified: Vec<UnverifiedResponse>,
@@ -83,15 +80,6 @@ impl QuerySeries {
         self.exchanges.extend([ExchangeSize { sent, received: response.bytes }, CLOSE]);
         self.unverified.push(UnverifiedResponse { filter: filter.to_owned(), events });
         Ok(response.ids)
-    }
-
-    pub(super) async fn count(&mut self, socket: &mut Socket, filter: &str) -> anyhow::Result<u64> {
-        let counted = socket.count(filter).await?;
-        self.times.record(counted.latency);
-        self.events += counted.events;
-        let sent = filter.len() + ENVELOPE_BYTES;
-        self.exchanges.push(ExchangeSize { sent, received: counted.bytes });
-        Ok(counted.events)
     }
 
     pub(super) async fn reconcile(
@@ -177,9 +165,6 @@ pub(super) fn geometric_mean(scenario: &str, target: &Target, reports: &[Report]
         if let Some(sum) = logarithms.sum::<Option<f64>>() {
             row.figure(name, (sum / reports.len() as f64).exp());
         }
-    }
-    if reports.iter().any(|report| report.params.contains_key(UNSUPPORTED_PARAM)) {
-        row.param(UNSUPPORTED_PARAM, true);
     }
     let passed = reports.iter().filter(|report| report.status == Status::Passed).count();
     row.check("passed_cases", reports.len(), passed);

@@ -27,13 +27,9 @@ const STALLED: &str = "live --subscribers 10 --events 60 --rate 600 --stalled 2"
 const INGEST: &str = "ingest --corpus CORPUS --shape 2x50 --percent 2 --seconds 0.3";
 const QUERY: &str = "query --corpus CORPUS --seconds 0.01 --sockets 2 --visible-events 20";
 const QUERY_SMALL: &str = "query --corpus CORPUS --seconds 0.01 --only small";
-const QUERY_EVERYTHING: &str =
-    "query --corpus CORPUS --seconds 0.01 --sockets 1 --only everything --mb-per-s 50";
 const SYNC: &str = "sync --corpus CORPUS --repeats 1";
-const VISITS: &str = "visits --corpus CORPUS --queries 8 --warm-up 4";
 const APPS: &str = "apps --corpus CORPUS --scale 0.02";
-const DAY: &str =
-    "day --corpus CORPUS --clients 30 --seconds 0.2 --open-every-s 2 --publish-every-s 0.3";
+const SIMPLE: &str = "apps --corpus CORPUS --scale 0.02 --simple";
 const INBOXES: &str = "messenger --corpus CORPUS --visits 8";
 const MESSENGER: &str = "messenger --corpus CORPUS --seconds 0.01 --sockets 2";
 
@@ -67,8 +63,7 @@ fn failures(line: &str, fault: Fault, fault_interval: u64) -> Vec<String> {
     let line = format!("zeolite-load run {line}").replace("CORPUS", corpus.to_str().unwrap());
     let Command::Run { scenario, .. } = Cli::parse_from(line.split(' ')).command else { panic!() };
     // These scenarios' tests never wait for a timeout, so use a long one to tolerate busy machines.
-    let has_long_timeout =
-        is_messenger || ["run visits", "run apps", "run day"].iter().any(|run| line.contains(run));
+    let has_long_timeout = is_messenger || line.contains("run apps");
     let silence = Duration::from_secs(if has_long_timeout { 60 } else { 1 });
     let target = Target::new(&url, Some(std::process::id()), silence).unwrap();
     let mut failures = Vec::new();
@@ -179,55 +174,15 @@ fn query_driver_detects_wrong_results() {
         ],
     );
     assert_detects(QUERY_SMALL, &[(NoEose, 1, "error"), (Disconnect, 15, "error")]);
-    assert_passes(QUERY_EVERYTHING);
-    assert_detects(
-        QUERY_EVERYTHING,
-        &[(DropEvent, 1_000, "missing"), (TruncateResults, 1, "missing"), (NoEose, 1, "error")],
-    );
-}
-
-#[test]
-fn visits_driver_detects_wrong_results() {
-    assert_passes(VISITS);
-    assert_detects(
-        VISITS,
-        &[
-            (DropEvent, 100, "wrong_answers"),
-            (DuplicateEvent, 100, "wrong_answers"),
-            (OldestFirst, 1, "wrong_answers"),
-            (WrongCount, 1, "wrong_answers"),
-            (WrongCount, 1, "passed_cases"),
-            (WrongId, 100, "wrong_events"),
-        ],
-    );
 }
 
 #[test]
 fn relay_without_count_support_passes_with_a_warning() {
     let (_, corpus, events) = corpus();
-    for (line, expected) in
-        [(VISITS, &["count-followers", "count-reactions"][..]), (DAY, &["n=30"])]
-    {
-        let url = mock_relay::start(events.clone(), NoCount, 1);
-        let mut rows = rows(&url, &line.replace("CORPUS", corpus.to_str().unwrap()));
-        assert!(rows.iter().all(|row| row.status == Status::Passed), "{rows:?}");
-        rows.retain(|row| row.warnings.concat().contains("unsupported"));
-        assert_eq!(rows.iter().map(|row| row.case.as_str()).collect::<Vec<_>>(), expected);
-    }
-}
-
-#[test]
-fn visits_driver_never_repeats_a_filter_across_warm_up_and_rounds() {
-    let (dir, corpus, events) = corpus();
-    let url = mock_relay::start(events.clone(), RejectRepeatedFilter, 1);
-    let keep = dir.path().join("kept.json");
-    let passed_rows = |round: u32| {
-        let (corpus, keep) = (corpus.display(), keep.display());
-        let line = format!("{VISITS} --round {round} --keep {keep}");
-        let rows = rows(&url, &line.replace("CORPUS", &corpus.to_string()));
-        rows.iter().filter(|row| row.status == Status::Passed).count()
-    };
-    assert_eq!([0, 1, 1].map(passed_rows), [10, 10, 0]);
+    let url = mock_relay::start(events.clone(), NoCount, 1);
+    let rows = rows(&url, &QUERY_SMALL.replace("CORPUS", corpus.to_str().unwrap()));
+    assert_eq!(rows[0].status, Status::Passed, "{rows:?}");
+    assert!(rows[0].warnings.concat().contains("no COUNT"), "{rows:?}");
 }
 
 #[test]
@@ -247,24 +202,28 @@ fn sampled_inbox_queries_detect_wrong_results_and_leaked_gift_wraps() {
 }
 
 #[test]
-fn mixed_workload_detects_wrong_deliveries_and_query_results() {
-    assert_passes(DAY);
+fn simple_queries_detect_wrong_results() {
+    assert_passes(SIMPLE);
     assert_detects(
-        DAY,
+        SIMPLE,
         &[
-            (IgnoreLiveFilters, 1, "unexpected_deliveries"),
+            (DropEvent, 100, "wrong_answers"),
             (OldestFirst, 1, "wrong_answers"),
-            (WrongCount, 1, "wrong_answers"),
-            (WrongCount, 1, "failed_steps"),
+            (FirstFilterOnly, 1, "wrong_answers"),
+            (IgnoreTimeRange, 1, "wrong_answers"),
+            (IgnoreTimeRange, 1, "passed_cases"),
         ],
     );
 }
 
 #[test]
-fn mixed_workload_detects_wrong_results_in_app_sessions() {
-    let line = format!("{DAY} --apps --app-every-s 0.9");
-    assert_passes(&line);
-    assert_detects(&line, &[(FirstFilterOnly, 1, "wrong_app_answers")]);
+fn case_of_the_other_list_is_an_error() {
+    let errors = |line: String| failures(&line, Healthy, 1);
+    assert_eq!(errors(format!("{APPS} --only hour")), ["error: to measure hour, add --simple"]);
+    assert_eq!(
+        errors(format!("{SIMPLE} --only feed")),
+        ["error: to measure feed, remove --simple"]
+    );
 }
 
 #[test]
@@ -290,14 +249,17 @@ fn apps_driver_detects_wrong_results() {
 #[test]
 fn apps_driver_never_repeats_an_individual_request() {
     let (_, corpus, events) = corpus();
-    let url = mock_relay::start(events.clone(), RejectRepeatedFilter, 1);
-    let line = APPS.replace("CORPUS", corpus.to_str().unwrap());
-    let passed_singles = || {
-        let singles = rows(&url, &line).into_iter().take_while(|row| row.case != "geometric mean");
-        singles.map(|row| row.status == Status::Passed).collect::<Vec<_>>()
-    };
-    assert_eq!(passed_singles(), [true; 12]);
-    assert!(!passed_singles().contains(&true));
+    for line in [APPS, SIMPLE] {
+        let url = mock_relay::start(events.clone(), RejectRepeatedFilter, 1);
+        let line = line.replace("CORPUS", corpus.to_str().unwrap());
+        let passed_singles = || {
+            let rows = rows(&url, &line).into_iter();
+            let singles = rows.take_while(|row| row.case != "geometric mean");
+            singles.map(|row| row.status == Status::Passed).collect::<Vec<_>>()
+        };
+        assert_eq!(passed_singles(), [true; 12]);
+        assert!(!passed_singles().contains(&true));
+    }
 }
 
 #[test]

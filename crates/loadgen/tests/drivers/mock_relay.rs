@@ -39,8 +39,6 @@ pub(crate) enum Fault {
     IgnoreLiveFilters,
     /// The relay never sends `EOSE`.
     NoEose,
-    /// Query results are truncated to 500 events.
-    TruncateResults,
     /// Query results are sent in reverse order.
     OldestFirst,
     /// `COUNT` results are too high by one.
@@ -222,10 +220,8 @@ impl MockRelay {
             "EVENT" => self.handle_event(&message[1], queue),
             "REQ" => {
                 let mut events = readable();
-                match self.fault {
-                    Fault::TruncateResults => events.truncate(500),
-                    Fault::OldestFirst => events.reverse(),
-                    _ => {}
+                if self.fault == Fault::OldestFirst {
+                    events.reverse();
                 }
                 events.iter().for_each(|event| self.send(queue, id, event));
                 if self.fault != Fault::NoEose {

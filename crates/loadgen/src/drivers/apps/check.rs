@@ -17,51 +17,39 @@ struct FilterResult<'a> {
     limit: usize,
 }
 
-/// Describes each incorrect reply. `published` holds the events added on top of the corpus.
-pub(in crate::drivers) fn incorrect_replies<'a>(
+/// Describes each incorrect reply.
+pub(super) fn incorrect_replies<'a>(
     requests: impl IntoIterator<Item = &'a Request>,
     replies: &[Reply],
-    published: &FxHashSet<EventId>,
 ) -> Vec<String> {
     let wrong = requests.into_iter().zip(replies).filter_map(|(request, reply)| {
-        let error = check(request, reply, published).err()?;
+        let error = check(request, reply).err()?;
         Some(format!("{:.120}: {error:#}", request.filters_json()))
     });
     wrong.collect()
 }
 
-fn check(request: &Request, reply: &Reply, published: &FxHashSet<EventId>) -> anyhow::Result<()> {
-    if let Some(id) = reply.live.iter().find(|id| !published.contains(id)) {
+fn check(request: &Request, reply: &Reply) -> anyhow::Result<()> {
+    if let Some(id) = reply.live.first() {
         bail!("{id} came after the EOSE");
     }
     let mut parser = EventParser::new();
-    let mut new_events = Vec::new();
     for (id, json) in reply.ids.iter().zip(&reply.events) {
-        let event = parser.parse(json).with_context(|| format!("{id} is corrupt"))?;
-        if published.contains(id) {
-            new_events.push(event);
-        }
+        parser.parse(json).with_context(|| format!("{id} is corrupt"))?;
     }
     let mut parts = Vec::new();
-    let mut new_matches = FxHashSet::default();
     for planned in &request.filters {
         let filter = Filter::from_json(&planned.json)?;
-        let mut limit = filter.limit.map_or(usize::MAX, |limit| limit as usize);
-        // Events published in this run are the newest, so they use up part of the limit.
-        for event in new_events.iter().filter(|event| filter.matches(event.view())) {
-            new_matches.insert(event.id());
-            limit = limit.saturating_sub(1);
-        }
+        let limit = filter.limit.map_or(usize::MAX, |limit| limit as usize);
         parts.push(FilterResult { matching: &planned.matching, limit });
     }
-    let found: Vec<_> = reply.ids.iter().copied().filter(|id| !new_matches.contains(id)).collect();
     match &parts[..] {
         [part] if request.mode != Mode::Reconcile => {
-            let diff = ResultDiff::new(part.matching, part.limit, &found);
+            let diff = ResultDiff::new(part.matching, part.limit, &reply.ids);
             ensure!(diff.is_correct(), "{diff}");
             Ok(())
         }
-        _ => check_union(&parts, &found),
+        _ => check_union(&parts, &reply.ids),
     }
 }
 

@@ -20,7 +20,7 @@ const EMPTY_SET: &str = "6100000200";
 
 /// The relay's response to one request.
 #[derive(Default)]
-pub(in crate::drivers) struct Reply {
+pub(super) struct Reply {
     /// Event ids, in the order received.
     pub(super) ids: Vec<EventId>,
     /// The JSON of each event in `ids`. Empty for a NIP-77 request.
@@ -28,13 +28,13 @@ pub(in crate::drivers) struct Reply {
     /// The events that came after the `EOSE`.
     pub(super) live: Vec<EventId>,
     /// Latency from sending the request to the end of its response.
-    pub(in crate::drivers) time: Duration,
+    pub(super) time: Duration,
     /// Byte counts for the request and its `CLOSE`. Reads are charged to the next reply to finish.
     pub(super) exchanges: Vec<ExchangeSize>,
 }
 
 /// Sends the requests in order, and returns one reply per request.
-pub(in crate::drivers) async fn send_requests(
+pub(super) async fn send_requests(
     socket: &mut Socket,
     requests: &[Request],
     silence: Duration,

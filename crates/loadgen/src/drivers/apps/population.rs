@@ -3,16 +3,15 @@
 use std::cmp::Reverse;
 
 use anyhow::Context;
-use rand::SeedableRng;
 use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 use zeolite_proto::{EventId, PubKey};
 
+use super::corpus_index::{CONTACTS, Field, Index, Key, PROFILE};
 use super::request::PlannedFilter;
-use crate::drivers::visits::corpus_index::{CONTACTS, Field, Index, Key, PROFILE};
-use crate::drivers::visits::plan::author_weights;
 use crate::drivers::weighted_sampling::WeightedSampler;
 
 const RELAY_LIST: u16 = 10_002;
@@ -26,10 +25,12 @@ const SHORT_CONTACT_LIST_MAX: usize = 330;
 /// Percentage of authors who had no contact list in the recorded app traffic.
 const NO_CONTACT_LIST_PERCENT: usize = 19;
 
-pub(in crate::drivers) struct Population<'a> {
+pub(super) struct Population<'a> {
     pub(super) index: &'a Index,
     /// The time of the newest note.
     pub(super) now: u64,
+    /// The time of the median note.
+    halfway: u64,
     pub(super) everyone: WeightedSampler<PubKey>,
     /// People with a profile, a relay list and a short contact list.
     pub(super) with_metadata: WeightedSampler<PubKey>,
@@ -41,8 +42,8 @@ pub(in crate::drivers) struct Population<'a> {
 }
 
 impl<'a> Population<'a> {
-    pub(in crate::drivers) fn new(index: &'a Index) -> anyhow::Result<Self> {
-        let mut people: Vec<_> = author_weights(index).filter(|(_, notes)| *notes > 0).collect();
+    pub(super) fn new(index: &'a Index) -> anyhow::Result<Self> {
+        let mut people: Vec<_> = index.author_weights().filter(|(_, notes)| *notes > 0).collect();
         people.sort_by_key(|(_, notes)| Reverse(*notes));
         let weighted = |&(key, notes): &(Key, usize)| (PubKey(index.bytes(key)), notes);
         // Fall back to all authors if nobody in the corpus belongs to the group.
@@ -59,6 +60,7 @@ impl<'a> Population<'a> {
         Ok(Self {
             index,
             now: notes.first().map_or(0, |note| note.time),
+            halfway: notes.get(notes.len() / 2).map_or(0, |note| note.time),
             everyone: group(&|_| true)?,
             with_metadata: group(&|key| {
                 has(key, PROFILE) && has(key, RELAY_LIST) && has_short_list(key)
@@ -73,6 +75,16 @@ impl<'a> Population<'a> {
 
     pub(super) fn ago(&self, seconds: u64) -> u64 {
         self.now.saturating_sub(seconds)
+    }
+
+    /// A time within the newer half of the notes.
+    pub(super) fn recent_time(&self, rng: &mut ChaCha8Rng) -> u64 {
+        rng.random_range(self.halfway..=self.now)
+    }
+
+    /// Samples a hashtag by popularity. If the corpus has none, the result matches nothing.
+    pub(super) fn hashtag(&self, rng: &mut ChaCha8Rng) -> &str {
+        self.index.hashtags().choose(rng).map_or("nostr", String::as_str)
     }
 
     pub(super) fn user(&self, rng: &mut ChaCha8Rng) -> PubKey {

@@ -4,11 +4,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use zeolite_proto::Filter;
 
+use super::corpus_index::Index;
 use crate::drivers::result_diff::Match;
-use crate::drivers::visits::corpus_index::Index;
 
 #[derive(Deserialize, Serialize)]
-pub(in crate::drivers) struct Request {
+pub(super) struct Request {
     pub(super) filters: Vec<PlannedFilter>,
     pub(super) mode: Mode,
     /// The request is sent only when fewer than this many requests are outstanding.

@@ -7,12 +7,11 @@ use rustc_hash::FxHashSet;
 use serde_json::{Value, json};
 use zeolite_proto::{EventId, PubKey};
 
-use self::FilterInput::{Follows, Notes, People, Person, Thread};
+use self::FilterInput::{Any, Follows, Notes, People, Person, Thread};
+use super::corpus_index::Key;
 use super::filters::{self, LIST_KINDS, with_field};
 use super::population::{FOLLOWS_MAX, Population, rng_for_case};
 use super::request::{Mode, Request};
-use crate::drivers::visits::corpus_index::Key;
-use crate::drivers::visits::plan;
 use crate::drivers::weighted_sampling::weighted_shuffle;
 
 /// Number of leading popularity samples to shuffle. Otherwise a short run would query only the most
@@ -23,11 +22,11 @@ pub(super) struct RequestType {
     pub(super) name: &'static str,
     /// Number of requests to measure. Cheaper request types run more often.
     pub(super) count: usize,
-    input: FilterInput,
+    pub(super) input: FilterInput,
 }
 
 /// The values to sample for a request, with a function that builds filters from them.
-enum FilterInput {
+pub(super) enum FilterInput {
     Person(fn(PubKey) -> Value),
     People(usize, fn(&[PubKey]) -> Value),
     /// Up to `FOLLOWS_MAX` pubkeys from one author's contact list.
@@ -35,6 +34,8 @@ enum FilterInput {
     /// A note sampled by popularity, and the user who opens it.
     Thread(fn(EventId, PubKey) -> Vec<Value>),
     Notes(usize, fn(&[EventId]) -> Vec<Value>),
+    /// The function takes its own samples.
+    Any(fn(&Population<'_>, &mut ChaCha8Rng) -> Vec<Value>),
 }
 
 pub(super) const REQUEST_TYPES: [RequestType; 12] = [
@@ -87,26 +88,27 @@ impl RequestType {
         let pubkey = |key: &Key| PubKey(index.bytes(*key));
         match self.input {
             Person(filter) => {
-                let people = sample_by_popularity(plan::author_weights(index), rng);
+                let people = sample_by_popularity(index.author_weights(), rng);
                 people.iter().take(count).map(|key| vec![filter(pubkey(key))]).collect()
             }
             People(length, filter) => {
                 (0..count).map(|_| vec![filter(&population.everyone.sample(length, rng))]).collect()
             }
             Follows(filter) => {
-                let people = sample_by_popularity(plan::author_weights(index), rng);
+                let people = sample_by_popularity(index.author_weights(), rng);
                 let lists = people.iter().filter_map(|key| index.follows(*key)).take(count);
                 let lists = lists.map(|list| list.iter().take(FOLLOWS_MAX).map(pubkey).collect());
                 lists.map(|follows: Vec<_>| vec![filter(&follows, population, rng)]).collect()
             }
             Thread(filters) => {
-                let notes = sample_by_popularity(plan::note_weights(index), rng);
+                let notes = sample_by_popularity(index.note_weights(), rng);
                 let notes = notes.iter().take(count).map(|key| EventId(index.bytes(*key)));
                 notes.map(|note| filters(note, population.user(rng))).collect()
             }
             Notes(length, filters) => {
                 (0..count).map(|_| filters(&population.notes(length, rng))).collect()
             }
+            Any(filters) => (0..count).map(|_| filters(population, rng)).collect(),
         }
     }
 }

@@ -21,14 +21,14 @@ use crate::drivers::result_diff::Match;
 
 const DAY_S: u64 = 86_400;
 
-pub(in crate::drivers) struct SessionScript {
+pub(super) struct SessionScript {
     pub(super) name: &'static str,
     /// Number of sessions to measure. Cheaper scripts run more often.
     pub(super) count: usize,
     build: fn(&mut AppSession<'_>),
 }
 
-pub(in crate::drivers) const SESSION_SCRIPTS: [SessionScript; 7] = [
+pub(super) const SESSION_SCRIPTS: [SessionScript; 7] = [
     SessionScript { name: "jumble-login", count: 4, build: jumble::login },
     SessionScript { name: "jumble-minute", count: 16, build: jumble::browse },
     SessionScript { name: "nostrudel-login", count: 5, build: nostrudel::login },
@@ -40,11 +40,7 @@ pub(in crate::drivers) const SESSION_SCRIPTS: [SessionScript; 7] = [
 
 impl SessionScript {
     /// Generates one session's requests. Each `number` selects different authors and notes.
-    pub(in crate::drivers) fn generate(
-        &self,
-        population: &Population<'_>,
-        number: usize,
-    ) -> Vec<Request> {
+    pub(super) fn generate(&self, population: &Population<'_>, number: usize) -> Vec<Request> {
         let mut rng = rng_for_case(self.name);
         rng.set_stream(number as u64);
         let user = population.user(&mut rng);

@@ -50,7 +50,6 @@ pub(super) fn benchmark_filters(corpus: &StoredEvents) -> Vec<(&'static str, Str
         ("sparse", json!({"authors": sparse_authors, "limit": 500})),
         ("many-authors", json!({"kinds": [1], "authors": many_authors, "limit": 1000})),
         ("deep-page", json!({"kinds": [1], "until": times[times.len() * 4 / 5], "limit": 500})),
-        ("everything", json!({})),
     ];
     table.into_iter().map(|(name, filter)| (name, filter.to_string())).collect()
 }

@@ -15,7 +15,7 @@ struct Condition {
 
 impl Index {
     /// Returns every event that a correct response to `filter` could contain, newest first.
-    pub(in crate::drivers) fn select(&self, filter: &Filter) -> Vec<Match> {
+    pub(in crate::drivers::apps) fn select(&self, filter: &Filter) -> Vec<Match> {
         let limit = filter.limit.map_or(usize::MAX, |limit| limit as usize);
         if limit == 0 {
             return Vec::new();

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use crate::corpus::Manifest;
 
 /// Loads the cached plan, or regenerates it if the description, corpus or binary has changed.
-pub(in crate::drivers) fn load_or_generate<Plan: Serialize + DeserializeOwned>(
+pub(super) fn load_or_generate<Plan: Serialize + DeserializeOwned>(
     file: &Path,
     corpus: &Path,
     description: &str,

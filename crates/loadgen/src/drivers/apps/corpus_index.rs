@@ -13,43 +13,24 @@ use crate::corpus::{EffectiveBuilder, Fate, Stored};
 use crate::drivers::now;
 use crate::drivers::result_diff::Match;
 
-pub(in crate::drivers) const PROFILE: u16 = 0;
-pub(in crate::drivers) const NOTE: u16 = 1;
-pub(in crate::drivers) const CONTACTS: u16 = 3;
-pub(in crate::drivers) const REPOST: u16 = 6;
-pub(in crate::drivers) const REACTION: u16 = 7;
-pub(in crate::drivers) const ZAP: u16 = 9_735;
+pub(super) const PROFILE: u16 = 0;
+const NOTE: u16 = 1;
+pub(super) const CONTACTS: u16 = 3;
+const REACTION: u16 = 7;
 
 /// An interned pubkey or tag value, numbered in order of first appearance in the corpus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(in crate::drivers) struct Key(u32);
+pub(super) struct Key(u32);
 
 /// The part of an event in which an indexed value appears.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(in crate::drivers) enum Field {
+pub(super) enum Field {
     Author,
     Tag(u8),
 }
 
-impl Field {
-    pub(super) fn filter_field(self) -> String {
-        match self {
-            Self::Author => "authors".to_owned(),
-            Self::Tag(letter) => format!("#{}", char::from(letter)),
-        }
-    }
-}
-
-/// Which events and tags to index. This affects key numbering, and so which queries are sampled.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::drivers) enum Scope {
-    /// Profiles, notes, contact lists, reposts, reactions and zaps, with their `p` and `e` tags.
-    Social,
-    Everything,
-}
-
 #[derive(Default)]
-pub(in crate::drivers) struct Index {
+pub(super) struct Index {
     keys: Vec<[u8; 32]>,
     interned: FxHashMap<[u8; 32], Key>,
     /// The events that a relay may hold, newest first.
@@ -60,6 +41,8 @@ pub(in crate::drivers) struct Index {
     positions_by_id: FxHashMap<EventId, u32>,
     /// Each author's follows, if the contact list is non-empty and every relay must store it.
     follows: FxHashMap<Key, Vec<Key>>,
+    /// Every use of a hashtag.
+    hashtags: Vec<String>,
 }
 
 /// A parsed event that will be indexed unless it turns out to be deleted, replaced or expired.
@@ -71,27 +54,15 @@ struct Entry {
 }
 
 impl Index {
-    pub(in crate::drivers) fn read(path: &Path, scope: Scope) -> anyhow::Result<Self> {
-        Self::read_first(path, usize::MAX, scope)
-    }
-
     /// Indexes the first `events` of a corpus.
-    pub(in crate::drivers) fn read_first(
-        path: &Path,
-        events: usize,
-        scope: Scope,
-    ) -> anyhow::Result<Self> {
+    pub(super) fn read_first(path: &Path, events: usize) -> anyhow::Result<Self> {
         let mut index = Self::default();
         let mut effective = EffectiveBuilder::new(now());
         let mut entries = Vec::new();
         for event in Stored::open(path)?.take(events) {
             let event = event?;
             effective.add(event.view());
-            if scope == Scope::Everything
-                || [PROFILE, NOTE, CONTACTS, REPOST, REACTION, ZAP].contains(&event.kind().0)
-            {
-                entries.push(index.entry(event.view(), scope));
-            }
+            entries.push(index.entry(event.view()));
         }
         let fates = effective.finish().fates;
         entries.sort_by_key(|entry| (Reverse(entry.event.time), entry.event.id));
@@ -105,10 +76,10 @@ impl Index {
         Ok(index)
     }
 
-    fn entry(&mut self, event: EventRef<'_>, scope: Scope) -> Entry {
-        let tags = event.letter_tags().filter(|tag| {
-            scope == Scope::Everything || matches!(tag, (b'p' | b'e', TagStr::Hex(_)))
-        });
+    fn entry(&mut self, event: EventRef<'_>) -> Entry {
+        let hashtags = event.letter_tags().filter(|(letter, _)| *letter == b't');
+        self.hashtags.extend(hashtags.flat_map(|(_, tag)| String::from_utf8(tag.to_bytes())));
+        let tags = event.letter_tags();
         let tags = tags.map(|(letter, value)| (Field::Tag(letter), self.intern(key_bytes(value))));
         Entry {
             tags: tags.collect(),
@@ -146,44 +117,39 @@ impl Index {
         }
     }
 
-    pub(in crate::drivers) fn keys(&self) -> impl Iterator<Item = Key> {
+    fn keys(&self) -> impl Iterator<Item = Key> {
         (0..self.keys.len() as u32).map(Key)
     }
 
-    pub(in crate::drivers) fn key(&self, bytes: &[u8; 32]) -> Option<Key> {
+    pub(super) fn key(&self, bytes: &[u8; 32]) -> Option<Key> {
         self.interned.get(bytes).copied()
     }
 
-    pub(in crate::drivers) fn bytes(&self, key: Key) -> [u8; 32] {
+    pub(super) fn bytes(&self, key: Key) -> [u8; 32] {
         self.keys[key.0 as usize]
     }
 
-    pub(in crate::drivers) fn follows(&self, person: Key) -> Option<&[Key]> {
+    pub(super) fn follows(&self, person: Key) -> Option<&[Key]> {
         self.follows.get(&person).map(Vec::as_slice)
     }
 
-    pub(in crate::drivers) fn count(&self, field: Field, key: Key, kind: u16) -> usize {
+    pub(super) fn count(&self, field: Field, key: Key, kind: u16) -> usize {
         self.positions(field, key, kind).len()
     }
 
-    /// Returns the events of these kinds that have one of `keys` in `field`, newest first. Includes
-    /// every event that a correct response with this limit could contain.
-    pub(super) fn matching(
-        &self,
-        field: Field,
-        keys: &[Key],
-        kinds: &[u16],
-        limit: usize,
-    ) -> Vec<Match> {
-        let mut positions = Vec::new();
-        for &key in keys {
-            for &kind in kinds {
-                positions.extend(self.within_limit(self.positions(field, key, kind), limit));
-            }
-        }
-        positions.sort_unstable();
-        positions.dedup();
-        self.within_limit(&positions, limit).iter().map(|position| self.event(*position)).collect()
+    /// Pairs each key with its sampling weight as an author: the number of notes written.
+    pub(super) fn author_weights(&self) -> impl Iterator<Item = (Key, usize)> {
+        self.keys().map(|key| (key, self.count(Field::Author, key, NOTE)))
+    }
+
+    /// Pairs each key with its sampling weight as a note: the number of replies and reactions.
+    pub(super) fn note_weights(&self) -> impl Iterator<Item = (Key, usize)> {
+        let references = |key, kind| self.count(Field::Tag(b'e'), key, kind);
+        self.keys().map(move |key| (key, references(key, NOTE) + references(key, REACTION)))
+    }
+
+    pub(super) fn hashtags(&self) -> &[String] {
+        &self.hashtags
     }
 
     fn positions(&self, field: Field, key: Key, kind: u16) -> &[u32] {
