@@ -196,6 +196,23 @@ fn ratio_is_against_the_best_of_all_peers() {
 }
 
 #[test]
+fn visit_that_magnitude_rejects_is_published_with_its_reason() {
+    let rig = Rig::new();
+    write_apps_results(&rig.path("apps"), 1);
+    let rows = Results::read(&rig.path("apps")).unwrap().rows;
+    let mut rows: Vec<Value> = rows.iter().map(|row| json!(row)).collect();
+    let mut rejected = sync_row("apps", "flotilla-space", "magnitude", 0, 1.0);
+    rejected["report"]["status"] = "error".into();
+    rejected["report"]["error"] = "too many sessions".into();
+    rows.push(rejected);
+    let (_, page) = regenerate("apps", &rows);
+    assert!(
+        page.contains("\n`flotilla-space` failed on magnitude: too many sessions.\n"),
+        "{page}"
+    );
+}
+
+#[test]
 fn upload_section_names_its_direction() {
     let (_, page) = regenerate("sync-up", &[sync_row("sync-up", "strfry", "zeolite", 0, 2.0)]);
     assert!(page.contains("just bench-sync 700 --direction up --rounds 1"), "{page}");

@@ -8,7 +8,7 @@ use super::plan::{
     SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
 };
 use super::provenance::Provenance;
-use super::tables::{NULL_SERVER, RELAYS, Rows};
+use super::tables::{MAGNITUDE, NULL_SERVER, RELAYS, Rows};
 use crate::data::results::Results;
 use crate::data::scenario::Scenario;
 use crate::data::text_table::TextTable;
@@ -41,10 +41,12 @@ pub(super) fn checked_groups(results: &Results) -> anyhow::Result<Vec<Group<'_>>
     // A sync's case name is its source relay. Drop sources that the page doesn't cover.
     let is_engine = |name: &str| results.info.engines.iter().any(|engine| engine.name == name);
     groups.retain(|group| RELAYS.contains(&group.case) || !is_engine(group.case));
-    // The open-loop workloads may overload another relay, and `strfry download` may lose its
-    // connection. The page reports those failures.
-    let may_fail = |group: &Group<'_>| {
-        [DISK_SCENARIO, "sync-paged"].contains(&group.scenario) && group.engine != ZEOLITE
+    // The open-loop workloads may overload another relay, `strfry download` may lose its connection, and
+    // Magnitude allows fewer NIP-77 sessions than Flotilla opens. The page reports those failures.
+    let may_fail = |group: &Group<'_>| match group.scenario {
+        DISK_SCENARIO | "sync-paged" => group.engine != ZEOLITE,
+        "apps" => group.engine == MAGNITUDE && group.case.contains("flotilla-space"),
+        _ => false,
     };
     for group in groups.iter().filter(|group| !may_fail(group)) {
         if let Some(failure) = group.failure() {
@@ -96,11 +98,17 @@ fn describe_unlocked_stores(groups: &[Group<'_>]) -> &'static str {
     }
 }
 
-/// Returns a line for each sync that failed, to be appended to a paragraph.
+/// Returns a line for each measurement that failed, to be appended to a paragraph.
 fn describe_failures(groups: &[Group<'_>]) -> String {
     let lines = groups.iter().filter_map(|group| {
-        let failure = group.failure()?;
-        Some(format!("\nThe `REQ` run of {} → {} failed: {failure}.", group.case, group.engine))
+        let (Group { case, engine, .. }, failure) = (group, group.failure()?);
+        match group.scenario {
+            "sync-paged" => {
+                Some(format!("\nThe `REQ` run of {case} → {engine} failed: {failure}."))
+            }
+            _ if case.starts_with("warm-up") => None,
+            _ => Some(format!("\n`{case}` failed on {engine}: {failure}.")),
+        }
     });
     lines.collect()
 }
