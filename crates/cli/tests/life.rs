@@ -3,7 +3,7 @@
 use zeolite_testkit::scaled;
 
 /// Every seed that has failed in the past.
-const REGRESSION_SEEDS: [u64; 61] = [
+const REGRESSION_SEEDS: [u64; 62] = [
     40,
     39_555_266,
     200_550_122,
@@ -15,6 +15,7 @@ const REGRESSION_SEEDS: [u64; 61] = [
     1_181_447_536,
     1_373_832_536,
     1_384_276_445,
+    1_436_583_684,
     1_678_235_070,
     1_776_947_667,
     1_792_764_501,

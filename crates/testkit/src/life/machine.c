@@ -253,8 +253,12 @@ int fsync(int file) {
 
 int fdatasync(int file) { return fsync(file); }
 
+// Saved files get the simulated time, or a mirror would delete its new sync state as unused.
 int rename(const char *from, const char *to) {
   if (renames_left-- == 0) raise(SIGKILL);
+  struct timespec times[2] = {{.tv_nsec = UTIME_OMIT}};
+  clock_gettime(CLOCK_REALTIME, &times[1]);
+  utimensat(AT_FDCWD, from, times, AT_SYMLINK_NOFOLLOW);
   return REAL(rename)(from, to);
 }
 

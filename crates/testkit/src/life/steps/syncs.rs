@@ -55,6 +55,7 @@ impl Simulation {
         let mut last = self.run(Role::Main, &line);
         if last.code != 0 {
             assert!(is_stopped_by_limit(&last.stderr), "{last:?}");
+            self.log_step(format_args!("  the size limit stops the next run: {}", last.stderr));
             last = self.run_ok(Role::Main, &line);
         }
         assert!(last.stderr.contains("rules: the running relay's"), "{last:?}");
