@@ -37,7 +37,7 @@ pub(super) struct Write {
 #[derive(Clone, Copy)]
 pub(super) enum Claim {
     History = 53,
-    New = 58,
+    New = 56,
     Regular = 64,
 }
 
