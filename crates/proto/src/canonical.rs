@@ -8,7 +8,7 @@ mod tests;
 mod writer;
 
 pub(crate) use self::writer::ControlChars;
-use self::writer::{Chunk, Writer};
+use self::writer::{Chunk, Json};
 use crate::record::EventRef;
 
 /// Overwrites `out` with the id preimage, `[0,pubkey,created_at,kind,tags,content]`. Returns true
@@ -23,9 +23,7 @@ pub(crate) fn push_preimage(
     if let Some(has_controls) = avx2::try_push_preimage(event, controls, out) {
         return has_controls;
     }
-    let mut writer = portable_writer(out, controls);
-    writer.preimage(event);
-    writer.has_controls
+    push_portably(Json::Preimage(event, controls), out)
 }
 
 /// Appends the event as a JSON object.
@@ -34,32 +32,26 @@ pub(crate) fn push_event(event: EventRef<'_>, out: &mut Vec<u8>) {
     if avx2::try_push_event(event, out) {
         return;
     }
-    portable_writer(out, ControlChars::Escaped).event(event);
+    push_portably(Json::Event(event), out);
 }
 
 /// Appends `text` as a JSON string with its quotes.
 pub(crate) fn push_json_string(text: &str, out: &mut Vec<u8>) {
-    out.push(b'"');
-    portable_writer(out, ControlChars::Escaped).text(text.as_bytes());
-    out.push(b'"');
+    push_portably(Json::String(text), out);
 }
 
-fn portable_writer(
-    out: &mut Vec<u8>,
-    controls: ControlChars,
-) -> Writer<'_, impl Fn(&Chunk) -> [Chunk; 2], impl Fn(&Chunk) -> usize> {
+fn push_portably(json: Json<'_>, out: &mut Vec<u8>) -> bool {
     let hex = |bytes: &Chunk| {
         let mut digits = [Chunk::default(); 2];
         faster_hex::hex_encode(bytes, digits.as_flattened_mut()).expect("two digits for a byte");
         digits
     };
-    Writer::new(out, controls, hex, |chunk: &Chunk| find_escapable(chunk).unwrap_or(chunk.len()))
+    json.push(out, hex, |chunk: &Chunk| find_escapable(chunk).unwrap_or(chunk.len()))
 }
 
 /// The index of the first byte that must be escaped in a JSON string.
 #[inline]
 pub(crate) fn find_escapable(text: &[u8]) -> Option<usize> {
-    let is_escapable = |byte: &u8| (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\');
     // Test 16 bytes at a time, which the compiler auto-vectorises.
     let (chunks, rest) = text.as_chunks::<16>();
     for (at, chunk) in chunks.iter().enumerate() {
@@ -68,6 +60,11 @@ pub(crate) fn find_escapable(text: &[u8]) -> Option<usize> {
         }
     }
     rest.iter().position(is_escapable).map(|at| 16 * chunks.len() + at)
+}
+
+#[inline(always)]
+fn is_escapable(byte: &u8) -> bool {
+    (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\')
 }
 
 /// Finds the first byte to escape, using the branchless SWAR test for a byte below a bound.

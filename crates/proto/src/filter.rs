@@ -382,6 +382,9 @@ impl TagFilter {
     }
 
     pub(crate) fn has(&self, value: TagStr<'_>) -> bool {
-        self.values.binary_search_by(|probe| probe.view().cmp(&value)).is_ok()
+        match &self.values[..] {
+            [only] => only.view() == value,
+            values => values.binary_search_by(|probe| probe.view().cmp(&value)).is_ok(),
+        }
     }
 }

@@ -115,8 +115,9 @@ impl<'a> EventRef<'a> {
     }
 
     /// False for an unsigned event, such as a NIP-59 rumor, whose signature is stored as zeros.
+    #[inline]
     pub fn has_signature(self) -> bool {
-        self.sig().0 != [0; 64]
+        self.sig().0.iter().any(|byte| *byte != 0)
     }
 
     /// Whether only its author may publish the event (NIP-70).

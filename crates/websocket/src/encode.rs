@@ -34,15 +34,16 @@ pub fn push_text(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     out.extend_from_slice(&[0; TYPICAL_HEADER_BYTES]);
     encode(out);
     let payload = out.len() - start - TYPICAL_HEADER_BYTES;
+    if let Some(header) = typical_header(Opcode::Text, payload) {
+        return out[start..][..TYPICAL_HEADER_BYTES].copy_from_slice(&header);
+    }
     let (header, header_bytes) = encode_header(Opcode::Text, payload);
     if header_bytes > TYPICAL_HEADER_BYTES {
         out.resize(out.len() + header_bytes - TYPICAL_HEADER_BYTES, 0);
     }
-    if header_bytes != TYPICAL_HEADER_BYTES {
-        let from = start + TYPICAL_HEADER_BYTES;
-        out.copy_within(from..from + payload, start + header_bytes);
-        out.truncate(start + header_bytes + payload);
-    }
+    let from = start + TYPICAL_HEADER_BYTES;
+    out.copy_within(from..from + payload, start + header_bytes);
+    out.truncate(start + header_bytes + payload);
     out[start..start + header_bytes].copy_from_slice(&header[..header_bytes]);
 }
 
@@ -101,15 +102,21 @@ fn encode_header(opcode: Opcode, payload: usize) -> ([u8; HEADER_BYTES_MAX], usi
     if payload <= 125 {
         header[1] = payload as u8;
         (header, 2)
-    } else if let Ok(short) = u16::try_from(payload) {
-        header[1] = 126;
-        header[2..4].copy_from_slice(&short.to_be_bytes());
-        (header, 4)
+    } else if let Some(typical) = typical_header(opcode, payload) {
+        header[..TYPICAL_HEADER_BYTES].copy_from_slice(&typical);
+        (header, TYPICAL_HEADER_BYTES)
     } else {
         header[1] = 127;
         header[2..10].copy_from_slice(&(payload as u64).to_be_bytes());
         (header, 10)
     }
+}
+
+/// The header, if the payload's length needs the 16-bit form.
+#[inline]
+fn typical_header(opcode: Opcode, payload: usize) -> Option<[u8; TYPICAL_HEADER_BYTES]> {
+    let [high, low] = u16::try_from(payload).ok().filter(|bytes| *bytes > 125)?.to_be_bytes();
+    Some([FIN | opcode as u8, 126, high, low])
 }
 
 /// Generates an unpredictable masking key, as RFC 6455 requires. Each `RandomState` has different

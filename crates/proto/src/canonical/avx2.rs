@@ -8,7 +8,7 @@ use std::arch::x86_64::*;
 
 use zeolite_cpu::CpuFeature;
 
-use super::writer::{Chunk, ControlChars, Writer};
+use super::writer::{Chunk, ControlChars, Json};
 use crate::record::EventRef;
 
 /// Appends the event's JSON. Returns false, writing nothing, if AVX2 is unavailable.
@@ -23,12 +23,10 @@ pub(super) fn try_push_event(event: EventRef<'_>, out: &mut Vec<u8>) -> bool {
 
 #[target_feature(enable = "avx2")]
 fn push_event(event: EventRef<'_>, out: &mut Vec<u8>) {
-    let hex = |bytes: &Chunk| hex(bytes);
-    let first_escapable = |bytes: &Chunk| first_escapable(bytes);
-    Writer::new(out, ControlChars::Escaped, hex, first_escapable).event(event);
+    Json::Event(event).push(out, |bytes| hex(bytes), |bytes| first_escapable(bytes));
 }
 
-/// Appends the id preimage and returns [`Writer::has_controls`], or `None` if AVX2 is unavailable.
+/// Appends the id preimage as [`Json::push`] does. Returns `None` if AVX2 is unavailable.
 pub(super) fn try_push_preimage(
     event: EventRef<'_>,
     controls: ControlChars,
@@ -40,11 +38,7 @@ pub(super) fn try_push_preimage(
 
 #[target_feature(enable = "avx2")]
 fn push_preimage(event: EventRef<'_>, controls: ControlChars, out: &mut Vec<u8>) -> bool {
-    let hex = |bytes: &Chunk| hex(bytes);
-    let first_escapable = |bytes: &Chunk| first_escapable(bytes);
-    let mut writer = Writer::new(out, controls, hex, first_escapable);
-    writer.preimage(event);
-    writer.has_controls
+    Json::Preimage(event, controls).push(out, |bytes| hex(bytes), |bytes| first_escapable(bytes))
 }
 
 #[inline]

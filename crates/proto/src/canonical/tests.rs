@@ -54,13 +54,59 @@ fn simd_and_portable_writers_match_serde_json() {
             push_event(event.view(), &mut fastest);
             assert_eq!(String::from_utf8(fastest).unwrap(), expected);
             let mut portable = b"before,".to_vec();
-            portable_writer(&mut portable, ControlChars::Escaped).event(event.view());
+            push_portably(Json::Event(event.view()), &mut portable);
             assert_eq!(String::from_utf8(portable).unwrap(), expected);
             let mut preimage = Vec::new();
             assert!(id_matches(event.view(), &mut preimage), "{expected}");
             let mut portable = Vec::new();
-            portable_writer(&mut portable, ControlChars::Escaped).preimage(event.view());
+            push_portably(Json::Preimage(event.view(), ControlChars::Escaped), &mut portable);
             assert_eq!(portable, preimage, "{expected}");
         }
+    });
+}
+
+#[test]
+fn numbers_of_every_length_are_written_exactly() {
+    let (mut factory, mut parser) = (Factory::unsigned(1), EventParser::new());
+    let event = parser.parse(&factory.note(0, 1, "").to_string()).unwrap();
+    let check = |number: u64| {
+        // A stored record can hold any `created_at`, although the parser accepts only 40 bits.
+        let mut record = event.view().record().to_vec();
+        record[128..136].copy_from_slice(&number.to_be_bytes());
+        let mut json = Vec::new();
+        push_event(EventRef::new(&record).unwrap(), &mut json);
+        let json = String::from_utf8(json).unwrap();
+        assert!(json.contains(&format!("\"created_at\":{number},")), "{number}: {json}");
+    };
+    (0..20).map(|digits| 10_u64.pow(digits)).flat_map(|power| [power - 1, power]).for_each(check);
+    // Every value of a half of the eight-digit conversion, in both halves.
+    (0..10_000).map(|half| half * 10_001).chain([u64::MAX]).for_each(check);
+    for_seeds(200, |rng| check(rng.random::<u64>() >> rng.random_range(0..64)));
+}
+
+#[test]
+fn json_that_outgrows_its_estimate_is_complete() {
+    let (mut factory, mut parser) = (Factory::unsigned(1), EventParser::new());
+    for length in 0..200 {
+        // Each of these grows sixfold, and precedes packed content or the end of a string.
+        let controls = "\u{1}".repeat(length);
+        let draft = factory.draft(0).tag(&["t", &controls]).content(&"QUJD".repeat(length));
+        let json = draft.build();
+        let mut written = Vec::new();
+        push_event(parser.parse(&json.to_string()).unwrap().view(), &mut written);
+        assert_eq!(serde_json::from_slice::<serde_json::Value>(&written).unwrap(), json);
+
+        let mut written = b"before,".to_vec();
+        push_json_string(&controls, &mut written);
+        assert_eq!(written, format!("before,{}", serde_json::json!(controls)).as_bytes());
+    }
+}
+
+#[test]
+fn strings_match_serde_json() {
+    for_seeds(500, |rng| {
+        let (text, mut written) = (random_text(rng), Vec::new());
+        push_json_string(&text, &mut written);
+        assert_eq!(written, serde_json::to_vec(&text).unwrap());
     });
 }

@@ -1,13 +1,16 @@
 //! Writes the JSON of a record in one pass.
 //!
-//! Most strings are too short to justify a `memcpy` call, so the writer appends fixed-size chunks
-//! and truncates the excess. Hex encoding and escape detection are passed in as closures, so the
-//! same code can be compiled for different SIMD instruction sets.
+//! Most strings are too short to justify a `memcpy` call, so the writer stores fixed-size chunks, and
+//! overwrites the excess. It writes to a slice rather than a vector, so that its position stays in a
+//! register. Hex encoding and escape detection are passed in as closures, so the same code can be
+//! compiled for different SIMD instruction sets.
 
-use crate::ids::push_hex;
+use super::is_escapable;
 use crate::record::{EventRef, TagStr};
 
 const CHUNK_BYTES: usize = 32;
+
+const ASCII_ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
 
 pub(super) type Chunk = [u8; CHUNK_BYTES];
 
@@ -34,33 +37,115 @@ static SHORT_ESCAPES: [u8; 256] = {
     letters
 };
 
-pub(super) struct Writer<'a, H, F> {
-    out: &'a mut Vec<u8>,
+/// Bytes that can be read in whole chunks from any offset, without a copy for a short last chunk.
+struct Source<'a> {
+    bytes: &'a [u8],
+    /// The last chunk of `bytes`, aligned to its end, and then a chunk of padding.
+    end: [Chunk; 2],
+}
+
+impl<'a> Source<'a> {
+    #[inline(always)]
+    fn new(bytes: &'a [u8]) -> Self {
+        let last = bytes.last_chunk().copied().unwrap_or_else(|| {
+            let mut last = Chunk::default();
+            last[CHUNK_BYTES - bytes.len()..].copy_from_slice(bytes);
+            last
+        });
+        Self { bytes, end: [last, [b' '; CHUNK_BYTES]] }
+    }
+
+    /// The chunk that begins with `part`, which must lie within the source.
+    #[inline(always)]
+    fn chunk_at(&self, part: &[u8]) -> Chunk {
+        let rest = &self.bytes[part.as_ptr().addr() - self.bytes.as_ptr().addr()..];
+        let padded = || self.end.as_flattened()[CHUNK_BYTES - rest.len()..].first_chunk();
+        *rest.first_chunk().or_else(padded).expect("a chunk of padding follows")
+    }
+}
+
+/// What to write.
+#[derive(Clone, Copy)]
+pub(super) enum Json<'a> {
+    /// An event as a JSON object.
+    Event(EventRef<'a>),
+    /// `[0,pubkey,created_at,kind,tags,content]`.
+    Preimage(EventRef<'a>, ControlChars),
+    /// A string with its quotes.
+    String(&'a str),
+}
+
+impl Json<'_> {
+    /// Appends the JSON. Returns true if it has a control character without a short escape.
+    ///
+    /// `hex` returns the lower-case hex digits of a chunk. `first_escapable` returns the index of
+    /// the first byte that needs escaping, or the chunk size if none does.
+    #[inline(always)]
+    pub(super) fn push(
+        self,
+        out: &mut Vec<u8>,
+        hex: impl Fn(&Chunk) -> [Chunk; 2] + Copy,
+        first_escapable: impl Fn(&Chunk) -> usize + Copy,
+    ) -> bool {
+        let (source, controls) = match self {
+            Self::Event(event) => (event.record(), ControlChars::Escaped),
+            Self::Preimage(event, controls) => (event.record(), controls),
+            Self::String(text) => (text.as_bytes(), ControlChars::Escaped),
+        };
+        let (source, start) = (Source::new(source), out.len());
+        let mut room = self.likely_bytes_max();
+        loop {
+            out.resize(start + room + CHUNK_BYTES, 0);
+            let mut writer = Writer {
+                out: &mut out[start..],
+                length: 0,
+                source: &source,
+                controls,
+                has_controls: false,
+                hex,
+                first_escapable,
+            };
+            match self {
+                Self::Event(event) => writer.event(event),
+                Self::Preimage(event, _) => writer.preimage(event),
+                Self::String(text) => writer.string(text.as_bytes()),
+            }
+            let Writer { length, has_controls, .. } = writer;
+            if length <= room {
+                out.truncate(start + length);
+                return has_controls;
+            }
+            room = length;
+        }
+    }
+
+    /// JSON that is longer than this is written twice: once to measure it, and once more to keep it.
+    #[inline(always)]
+    fn likely_bytes_max(self) -> usize {
+        match self {
+            // Field names and fixed fields take 350 bytes. A key with a relay hint grows threefold.
+            Self::Event(event) | Self::Preimage(event, _) => {
+                352 + 7 * event.tags_bytes() / 2 + 5 * event.content_bytes() / 4
+            }
+            Self::String(text) => 2 + 2 * text.len(),
+        }
+    }
+}
+
+struct Writer<'a, H, F> {
+    out: &'a mut [u8],
+    /// The length of the JSON so far. What doesn't fit in `out` is only counted.
+    length: usize,
+    source: &'a Source<'a>,
     controls: ControlChars,
-    /// Whether a control character without a short escape has occurred.
-    pub(super) has_controls: bool,
-    /// Returns the lower-case hex digits of a chunk.
+    has_controls: bool,
     hex: H,
-    /// Returns the index of the first byte that needs escaping, or the chunk size if none does.
     first_escapable: F,
 }
 
-impl<'a, H: Fn(&Chunk) -> [Chunk; 2], F: Fn(&Chunk) -> usize> Writer<'a, H, F> {
+impl<H: Fn(&Chunk) -> [Chunk; 2], F: Fn(&Chunk) -> usize> Writer<'_, H, F> {
     #[inline(always)]
-    pub(super) fn new(
-        out: &'a mut Vec<u8>,
-        controls: ControlChars,
-        hex: H,
-        first_escapable: F,
-    ) -> Self {
-        Self { out, controls, has_controls: false, hex, first_escapable }
-    }
-
-    /// Appends the event as a JSON object.
-    #[inline(always)]
-    pub(super) fn event(&mut self, event: EventRef<'_>) {
-        // Names, quotes and hex take 480 bytes; the rest is usually less than twice the record.
-        self.out.reserve(480 + 2 * event.record().len());
+    fn event(&mut self, event: EventRef<'_>) {
         self.push(b"{\"id\":\"");
         self.push_hex_chunk(&event.id().0);
         self.push(b"\",\"pubkey\":\"");
@@ -80,10 +165,8 @@ impl<'a, H: Fn(&Chunk) -> [Chunk; 2], F: Fn(&Chunk) -> usize> Writer<'a, H, F> {
         self.push(b"\"}");
     }
 
-    /// Appends `[0,pubkey,created_at,kind,tags,content]`.
     #[inline(always)]
-    pub(super) fn preimage(&mut self, event: EventRef<'_>) {
-        self.out.reserve(2 * event.record().len());
+    fn preimage(&mut self, event: EventRef<'_>) {
         self.push(b"[0,\"");
         self.push_hex_chunk(&event.pubkey().0);
         self.push(b"\",");
@@ -100,14 +183,20 @@ impl<'a, H: Fn(&Chunk) -> [Chunk; 2], F: Fn(&Chunk) -> usize> Writer<'a, H, F> {
     #[inline(always)]
     fn content(&mut self, event: EventRef<'_>) {
         let content = event.stored_content();
-        content.push_base64(self.out);
+        let digits = self.length..self.length + content.digits();
+        self.length = digits.end;
+        if let Some(out) = self.out.get_mut(digits) {
+            content.write_base64(out);
+        }
         self.text(content.text);
     }
 
     #[inline(always)]
     fn tags(&mut self, event: EventRef<'_>) {
         self.push(b"[");
+        let tags_start = self.length;
         for mut tag in event.tags() {
+            let strings_start = self.length + 1;
             if let Some((letter, key, rest)) = tag.split_hex_tag() {
                 self.push(&[b'[', b'"', letter, b'"', b',', b'"']);
                 self.push_hex_chunk(key);
@@ -124,50 +213,51 @@ impl<'a, H: Fn(&Chunk) -> [Chunk; 2], F: Fn(&Chunk) -> usize> Writer<'a, H, F> {
                 self.push(b"\"");
                 match string {
                     TagStr::Hex(bytes) => self.push_hex_chunk(bytes),
-                    TagStr::Text([letter]) if letter.is_ascii_alphabetic() => self.push(&[*letter]),
+                    // A tag's one-letter name may lie outside the record.
+                    TagStr::Text(&[byte]) if is_escapable(&byte) => self.escape(byte),
+                    TagStr::Text(&[byte]) => self.push(&[byte]),
                     TagStr::Text(text) => self.text(text),
                 }
                 self.push(b"\",");
             }
-            self.drop_comma();
+            self.drop_comma(strings_start);
             self.push(b"],");
         }
-        self.drop_comma();
+        self.drop_comma(tags_start);
         self.push(b"]");
     }
 
-    /// Removes the trailing comma after a list's last element, if there is one.
+    /// Removes the comma after the last element of the list that begins at `start`, if it has any.
     #[inline(always)]
-    fn drop_comma(&mut self) {
-        self.out.pop_if(|last| *last == b',');
+    fn drop_comma(&mut self, start: usize) {
+        self.length = (self.length - 1).max(start);
     }
 
-    /// Appends `text` with JSON escaping, but without surrounding quotes.
     #[inline(always)]
-    pub(super) fn text(&mut self, text: &[u8]) {
+    fn string(&mut self, text: &[u8]) {
+        self.push(b"\"");
+        self.text(text);
+        self.push(b"\"");
+    }
+
+    /// Appends `text`, a part of the source, with JSON escaping but without surrounding quotes.
+    #[inline(always)]
+    fn text(&mut self, text: &[u8]) {
         let mut rest = text;
-        while let Some(chunk) = rest.first_chunk() {
-            self.push(chunk);
-            let plain = (self.first_escapable)(chunk);
+        while !rest.is_empty() {
+            let chunk = rest.first_chunk().copied().unwrap_or_else(|| self.source.chunk_at(rest));
+            let plain = (self.first_escapable)(&chunk);
+            if plain >= rest.len() {
+                return self.push_prefix(&chunk, rest.len());
+            }
             if plain == CHUNK_BYTES {
+                self.push(&chunk);
                 rest = &rest[CHUNK_BYTES..];
             } else {
-                self.out.truncate(self.out.len() - CHUNK_BYTES + plain);
-                self.escape(chunk[plain]);
+                self.push_prefix(&chunk, plain);
+                self.escape(rest[plain]);
                 rest = &rest[plain + 1..];
             }
-        }
-        while !rest.is_empty() {
-            let mut chunk = [b' '; CHUNK_BYTES];
-            chunk[..rest.len()].copy_from_slice(rest);
-            self.push(&chunk);
-            let plain = (self.first_escapable)(&chunk);
-            if plain == CHUNK_BYTES {
-                return self.out.truncate(self.out.len() - CHUNK_BYTES + rest.len());
-            }
-            self.out.truncate(self.out.len() - CHUNK_BYTES + plain);
-            self.escape(chunk[plain]);
-            rest = &rest[plain + 1..];
         }
     }
 
@@ -176,7 +266,13 @@ impl<'a, H: Fn(&Chunk) -> [Chunk; 2], F: Fn(&Chunk) -> usize> Writer<'a, H, F> {
         match SHORT_ESCAPES[usize::from(byte)] {
             0 => {
                 self.has_controls = true;
-                push_control(byte, self.controls, self.out);
+                match self.controls {
+                    ControlChars::Raw => self.push(&[byte]),
+                    ControlChars::Escaped => {
+                        let digit = |value: u8| b"0123456789abcdef"[usize::from(value & 15)];
+                        self.push(&[b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte)]);
+                    }
+                }
             }
             letter => self.push(&[b'\\', letter]),
         }
@@ -184,30 +280,59 @@ impl<'a, H: Fn(&Chunk) -> [Chunk; 2], F: Fn(&Chunk) -> usize> Writer<'a, H, F> {
 
     #[inline(always)]
     fn push_hex_chunk(&mut self, bytes: &Chunk) {
-        self.out.extend_from_slice((self.hex)(bytes).as_flattened());
+        let [first, second] = (self.hex)(bytes);
+        self.push(&first);
+        self.push(&second);
     }
 
     #[inline(always)]
     fn decimal(&mut self, value: u64) {
-        if value < 10 {
-            return self.push(&[b'0' + value as u8]);
+        const GROUP: u64 = 100_000_000;
+        if value < GROUP {
+            return self.leading_digits(value);
         }
-        serde_json::to_writer(&mut *self.out, &value).expect("a number is JSON");
+        let high = value / GROUP;
+        if high < GROUP {
+            self.leading_digits(high);
+        } else {
+            self.leading_digits(high / GROUP);
+            self.push(&(eight_digits(high % GROUP) | ASCII_ZEROS).to_le_bytes());
+        }
+        self.push(&(eight_digits(value % GROUP) | ASCII_ZEROS).to_le_bytes());
+    }
+
+    /// Appends a number of up to eight digits, without leading zeros.
+    #[inline(always)]
+    fn leading_digits(&mut self, value: u64) {
+        let digits = eight_digits(value);
+        let zeros = (digits.trailing_zeros() as usize / 8).min(7);
+        self.push_prefix(&((digits | ASCII_ZEROS) >> (8 * zeros)).to_le_bytes(), 8 - zeros);
+    }
+
+    /// Appends the first `length` of `bytes`.
+    #[inline(always)]
+    fn push_prefix<const N: usize>(&mut self, bytes: &[u8; N], length: usize) {
+        let end = self.length + length;
+        self.push(bytes);
+        self.length = end;
     }
 
     #[inline(always)]
     fn push<const N: usize>(&mut self, bytes: &[u8; N]) {
-        self.out.extend_from_slice(bytes);
+        if let Some(out) = self.out.get_mut(self.length..self.length.wrapping_add(N)) {
+            out.copy_from_slice(bytes);
+        }
+        self.length += N;
     }
 }
 
-#[cold]
-fn push_control(control: u8, controls: ControlChars, out: &mut Vec<u8>) {
-    match controls {
-        ControlChars::Raw => out.push(control),
-        ControlChars::Escaped => {
-            out.extend_from_slice(b"\\u00");
-            push_hex(out, &[control]);
-        }
-    }
+/// The decimal digits of a number below 10^8, one in each byte, most significant in the lowest. This
+/// is SWAR division: each step splits every lane in two, by multiplying with a reciprocal.
+#[inline(always)]
+fn eight_digits(value: u64) -> u64 {
+    let fours = (value / 10_000) | (value % 10_000) << 32;
+    let hundreds = ((fours * 10_486) >> 20) & 0x7f_0000_007f;
+    let twos = hundreds | (fours - 100 * hundreds) << 16;
+    let tens = ((twos * 103) >> 10) & 0x000f_000f_000f_000f;
+    tens | (twos - 10 * tens) << 8
 }

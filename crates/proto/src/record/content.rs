@@ -41,17 +41,16 @@ impl<'a> Content<'a> {
         self.digits() + self.text.len()
     }
 
-    fn digits(self) -> usize {
+    /// The length of the packed bytes in base64.
+    pub(crate) fn digits(self) -> usize {
         (4 * self.bytes.len()).div_ceil(3)
     }
 
-    /// Appends the packed bytes, re-encoded as base64, which needs no JSON escaping.
+    /// Fills `out` with the [digits](Self::digits) of the packed bytes, which need no JSON escaping.
     #[inline]
-    pub(crate) fn push_base64(self, out: &mut Vec<u8>) {
+    pub(crate) fn write_base64(self, out: &mut [u8]) {
         if !self.bytes.is_empty() {
-            let start = out.len();
-            out.resize(start + self.digits(), 0);
-            BASE64.encode_slice(self.bytes, &mut out[start..]).expect("there is room");
+            BASE64.encode_slice(self.bytes, out).expect("there is room");
         }
     }
 
@@ -65,7 +64,8 @@ impl<'a> Content<'a> {
             return Cow::Borrowed(text);
         }
         let mut content = Vec::with_capacity(self.len());
-        self.push_base64(&mut content);
+        content.resize(self.digits(), 0);
+        self.write_base64(&mut content);
         content.extend_from_slice(self.text);
         Cow::Owned(content)
     }
