@@ -119,6 +119,7 @@ impl<'m> Ranges<'m> {
         self.rest
     }
 
+    #[inline(always)]
     fn read_range(&mut self) -> Result<Range<'m>, MessageError> {
         let (lower, upper) = (self.lower, self.read_bound()?);
         let body = match self.read_varint()? {
@@ -143,6 +144,7 @@ impl<'m> Ranges<'m> {
     }
 
     /// Reads a bound. One below the previous bound is clamped to it, which gives an empty range.
+    #[inline(always)]
     fn read_bound(&mut self) -> Result<Bound, MessageError> {
         let mut bound = Bound::at_time(match self.read_varint()? {
             0 => u64::MAX,
@@ -154,13 +156,19 @@ impl<'m> Ranges<'m> {
         }
         let split = self.rest.split_at_checked(len as usize);
         let (prefix, rest) = split.ok_or(MessageError::Truncated)?;
-        bound.id[..prefix.len()].copy_from_slice(prefix);
+        // Most bounds have no prefix, and need no call to `memcpy`.
+        if !prefix.is_empty() {
+            bound.id[..prefix.len()].copy_from_slice(prefix);
+        }
         self.rest = rest;
-        self.lower = self.lower.max(bound);
+        if bound > self.lower {
+            self.lower = bound;
+        }
         Ok(self.lower)
     }
 
     /// Reads a varint. Leading zeros are accepted, up to a total length of ten bytes.
+    #[inline(always)]
     fn read_varint(&mut self) -> Result<u64, MessageError> {
         let mut value: u64 = 0;
         for (at, byte) in self.rest.iter().enumerate() {
@@ -180,6 +188,7 @@ impl<'m> Ranges<'m> {
 impl<'m> Iterator for Ranges<'m> {
     type Item = Range<'m>;
 
+    #[inline]
     fn next(&mut self) -> Option<Range<'m>> {
         let has_more = !self.rest.is_empty();
         has_more.then(|| self.read_range().expect("the whole message was checked"))

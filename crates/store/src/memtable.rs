@@ -95,6 +95,7 @@ impl Memtable {
         uncommitted.chain([&*self.journaled.tombstones])
     }
 
+    #[inline]
     pub(crate) fn find(&self, seq: Seq) -> MemtableLookup<'_> {
         if self.removes(seq) {
             return MemtableLookup::Removed;

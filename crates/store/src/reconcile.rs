@@ -169,7 +169,9 @@ impl SetBuild {
         if !self.gather(now, budget)? {
             return Ok(BuildState::More);
         }
-        let items = std::mem::take(&mut self.items);
+        let mut items = std::mem::take(&mut self.items);
+        // A scan orders each second by ascending id. Fully descending items need no sorting.
+        items.chunk_by_mut(|a, b| a.timestamp == b.timestamp).for_each(<[_]>::reverse);
         Ok(match items.len() > self.items_max {
             true => BuildState::TooMany,
             false => BuildState::Done(SortedSet::new(items)),

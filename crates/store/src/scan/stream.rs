@@ -63,14 +63,6 @@ pub(crate) enum Checksums {
     Skip,
 }
 
-enum Found<'s> {
-    Event(Entry, EventRef<'s>),
-    /// There are no more matches.
-    Ended,
-    /// The time slice has run out.
-    Paused,
-}
-
 /// The events that a stream has read ahead. They borrow from the current slice's snapshot.
 #[derive(Default)]
 struct Lookahead<'s> {
@@ -175,27 +167,32 @@ impl Stream {
         }
     }
 
-    /// Advances to the next readable, unexpired match, reading up to `batch` events at a time.
-    #[inline]
+    /// Advances to the next readable, unexpired match, if there is one, reading up to `batch` events
+    /// at a time. Returns false if time ran out.
+    #[inline(always)]
     fn find<'s>(
         &mut self,
-        ahead: &mut Vec<Option<Stored<'s>>>,
+        Lookahead { found, ahead }: &mut Lookahead<'s>,
         batch: usize,
         snapshot: &'s Snapshot<'_>,
         now: Timestamp,
         meter: &mut BudgetTracker,
-    ) -> Result<Found<'s>, ReadError> {
-        if let Some(entry) = self.pending_match.take()
-            && let Some(event) = self.visible_match(snapshot, entry, snapshot.event(entry)?, now)
-        {
-            return Ok(Found::Event(entry, event));
+    ) -> Result<bool, ReadError> {
+        if let Some(entry) = self.pending_match {
+            self.pending_match = None;
+            if let Some(stored) = snapshot.event(entry)?
+                && self.is_result(snapshot, entry, stored, now)
+            {
+                *found = Some((entry, stored.event));
+                return Ok(true);
+            }
         }
         loop {
             if self.left == Some(0) {
-                return Ok(Found::Ended);
+                return Ok(true);
             }
             if self.candidates.is_empty() && !self.find_candidates(snapshot, batch, meter)? {
-                return Ok(Found::Paused);
+                return Ok(false);
             }
             let next = self.candidates.last().copied();
             let Some(entry) = next.filter(|entry| entry.time() >= self.window.oldest) else {
@@ -203,7 +200,7 @@ impl Stream {
                     // The limit was reached, and no more events share the last timestamp.
                     self.left = Some(0);
                 }
-                return Ok(Found::Ended);
+                return Ok(true);
             };
             if ahead.is_empty() {
                 self.prefetch_candidates(snapshot);
@@ -212,13 +209,16 @@ impl Stream {
             self.prefetch_record(ahead, PREFETCHED_RECORDS);
             self.candidates.pop();
             self.explanation.looked += 1;
-            let stored = ahead.pop().flatten();
-            self.stale_entries += u64::from(stored.is_none());
-            if let Some(event) = self.visible_match(snapshot, entry, stored, now) {
-                return Ok(Found::Event(entry, event));
+            match ahead.pop().flatten() {
+                Some(stored) if self.is_result(snapshot, entry, stored, now) => {
+                    *found = Some((entry, stored.event));
+                    return Ok(true);
+                }
+                Some(_) => {}
+                None => self.stale_entries += 1,
             }
             if meter.is_spent() {
-                return Ok(Found::Paused);
+                return Ok(false);
             }
         }
     }
@@ -351,25 +351,28 @@ impl Stream {
         Ok(())
     }
 
-    /// Returns the event if it matches the filter, is visible, and is not corrupt.
-    #[inline]
-    fn visible_match<'s>(
+    /// Whether the event matches the filter, is visible, and is not corrupt.
+    #[inline(always)]
+    fn is_result(
         &self,
         snapshot: &Snapshot<'_>,
         entry: Entry,
-        stored: Option<Stored<'s>>,
+        stored: Stored<'_>,
         now: Timestamp,
-    ) -> Option<EventRef<'s>> {
-        let stored = stored.filter(|stored| self.is_visible_match(stored.event, now))?;
+    ) -> bool {
         let event = stored.event;
+        if !self.is_visible_match(event, now) {
+            return false;
+        }
         if self.checksums == Checksums::Skip
             && entry == Entry::new(event.created_at(), &event.id(), entry.seq())
         {
-            return Some(event);
+            return true;
         }
-        stored.verified().map_err(|damage| snapshot.skip_damaged(entry.seq(), damage)).ok()
+        stored.verified().map_err(|damage| snapshot.skip_damaged(entry.seq(), damage)).is_ok()
     }
 
+    #[inline]
     fn is_visible_match(&self, event: EventRef<'_>, now: Timestamp) -> bool {
         self.filter.matches(event) && !event.is_expired(now) && self.viewer.may_read(event)
     }
@@ -507,13 +510,8 @@ impl Union {
         meter: &mut BudgetTracker,
     ) -> Result<bool, ReadError> {
         for (stream, front) in self.streams.iter_mut().zip(fronts) {
-            if front.found.is_some() {
-                continue;
-            }
-            match stream.find(&mut front.ahead, batch, snapshot, now, meter)? {
-                Found::Event(entry, event) => front.found = Some((entry, event)),
-                Found::Paused => return Ok(false),
-                Found::Ended => {}
+            if front.found.is_none() && !stream.find(front, batch, snapshot, now, meter)? {
+                return Ok(false);
             }
         }
         Ok(true)
@@ -551,7 +549,11 @@ impl Union {
 }
 
 /// The index of the stream whose next match comes first in result order.
+#[inline]
 fn first_in_order(fronts: &[Lookahead<'_>]) -> Option<usize> {
+    if let [only] = fronts {
+        return only.found.map(|_| 0);
+    }
     let mut best: Option<(usize, Entry, EventRef<'_>)> = None;
     for (index, front) in fronts.iter().enumerate() {
         let Some((entry, event)) = front.found else { continue };

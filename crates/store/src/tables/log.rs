@@ -78,6 +78,7 @@ impl<'a> Stored<'a> {
     }
 
     /// Verifies the checksum. Every event sent to a client must pass through this.
+    #[inline]
     pub(crate) fn verified(self) -> Result<EventRef<'a>, Damage> {
         match self.checksum {
             Some(checksum) if checksum != checksum_of(self.event.record()) => Err(Damage::Checksum),

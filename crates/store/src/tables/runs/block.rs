@@ -175,7 +175,10 @@ impl KeyBlock<'_> {
                 let columns = packed.key_columns();
                 out.extend(positions.rev().map(move |at| columns.key(prefix, at)));
             }
-            _ => out.extend(positions.rev().map(|at| self.key(prefix, at))),
+            Self::InMemory(keys) => {
+                out.extend(keys[positions].iter().rev().map(|key| key.with_prefix(prefix)));
+            }
+            Self::Unpacked(_) => out.extend(positions.rev().map(|at| self.key(prefix, at))),
         }
     }
 
