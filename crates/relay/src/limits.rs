@@ -429,8 +429,8 @@ pub(crate) const DIRECT_WRITE_BYTES_MIN: usize = 4 << 10;
 /// Responses to requests from one socket read are coalesced into writes of this size.
 pub(crate) const COALESCED_RESULT_BYTES: usize = 32 << 10;
 
-/// How long the first slice of a query may run on the thread of its socket: about as long as that
-/// thread takes to parse one read of [`READ_CHUNK_BYTES`].
+/// How long a slice of a query may run on the thread of its socket: about as long as that thread takes
+/// to parse one read of [`READ_CHUNK_BYTES`]. No further slice starts there after this time.
 pub(crate) const INLINE_SLICE_MAX: Duration = Duration::from_micros(250);
 
 /// The largest NIP-77 message plus set that is handled on the socket's thread: 1,600 items.

@@ -9,8 +9,8 @@
 //!   `proto/compact/request.rs` if they have the usual layout, and checks the limits. A `REQ` that
 //!   reuses the id of an open subscription replaces it.
 //! - **Stored events** (`query/job.rs`). Scans the store in slices, taking turns with other
-//!   connections, and pauses while the client's send buffer is full. The first slice of a small
-//!   query runs inline on the socket's thread (`query/inline.rs`).
+//!   connections, and pauses while the client's send buffer is full. A small query starts
+//!   inline on the socket's thread (`query/inline.rs`).
 //! - **`EOSE`** (`query/job.rs`). Sends `EOSE` and attaches the subscription to the fan-out. If the
 //!   subscription hasn't missed any events, attaching is deferred until the fan-out's next message,
 //!   and a `CLOSE` in the meantime cancels it (`live/deferred_attach.rs`).

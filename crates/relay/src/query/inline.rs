@@ -1,4 +1,4 @@
-//! Runs a query's first time slice on the socket's thread.
+//! Starts a query on the socket's thread.
 //!
 //! Most queries finish in one slice, and waking a worker costs as much as a short query. But other
 //! sockets share this thread, so a job goes straight to the workers if:
@@ -7,13 +7,16 @@
 //! - it would overtake a queued job, or its connection already has a job;
 //! - inline queries have used up their share of the thread's time;
 //! - an inline query has recently blocked on the disk.
+//!
+//! A slice ends early once its results fill a write. If the socket takes them all, and the slice had
+//! time left, the next one also runs here.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::{Job, QueryContext, QueryScheduler, run_slice};
+use super::{Job, JobStatus, QueryContext, QueryScheduler, run_slice};
 use crate::conn::Conn;
 use crate::limits::{
     INLINE_BURST_TIME_MAX, INLINE_SLICE_MAX, INLINE_STALL_BACKOFF_FACTOR, INLINE_STALL_THRESHOLD,
@@ -42,7 +45,7 @@ struct Runner {
 
 /// The result of [`InlineQueries::run`].
 pub(crate) enum InlineOutcome {
-    /// One slice ran, and any remainder is queued. The caller sends the message to the fan-out.
+    /// The job ran, and any remainder is queued. The caller sends the message to the fan-out.
     Ran(Option<FanoutInput>),
     /// The job did not run, and the caller must queue it for the workers.
     Declined(Box<Job>),
@@ -73,7 +76,13 @@ impl InlineQueries {
             self.state.lock().idle.push(runner);
             return InlineOutcome::Declined(Box::new(job));
         }
-        let (status, message) = run_slice(&mut job, conn, &mut runner.context, metrics);
+        let (status, message) = loop {
+            let (status, message) = run_slice(&mut job, conn, &mut runner.context, metrics);
+            let can_continue = matches!(status, JobStatus::More) && conn.send_buffer.is_drained();
+            if !can_continue || start.elapsed() >= runner.context.budget.time_max {
+                break (status, message);
+            }
+        };
         if scheduler.finish(conn, job, &status) {
             scheduler.wake_worker();
         }

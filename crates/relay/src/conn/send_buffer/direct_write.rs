@@ -47,6 +47,11 @@ impl SendBuffer {
         state.taken_bytes == 0 && state.pending.len() >= COALESCED_RESULT_BYTES
     }
 
+    /// Whether everything has been written to the socket.
+    pub(crate) fn is_drained(&self) -> bool {
+        self.state.lock().queued_bytes() == 0
+    }
+
     /// Like [`SendBuffer::push_results`], but writes directly to the socket if nothing is queued.
     pub(crate) fn send_results(&self, token: &SubscriptionToken, frames: &mut Vec<u8>) -> bool {
         if frames.len() < self.state.lock().upcoming.direct_bytes_min() {

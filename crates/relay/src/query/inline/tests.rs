@@ -7,6 +7,8 @@ use zeolite_testkit::{Factory, temp_dir};
 
 use super::*;
 use crate::config::{NegentropyConfig, QueryConfig};
+use crate::conn::send_buffer::UpcomingWork;
+use crate::conn::send_buffer::tests::connect;
 use crate::live::subscription::Subscription;
 use crate::query::reconcile::{ReconcileJob, Reconciliations};
 
@@ -67,6 +69,18 @@ fn worker_continues_query_after_inline_time_slice() {
     let (_, mut job) = fixture.scheduler.try_next().unwrap();
     job.run(&mut fixture.inline.context.clone(), Timestamp(0));
     assert_eq!(fixture.verbs(), [json!("EVENT"), json!("EOSE")]);
+}
+
+#[tokio::test]
+async fn query_stays_inline_while_the_socket_keeps_up_and_time_is_left() {
+    for (time_max, is_finished) in [(Duration::MAX, true), (Duration::ZERO, false)] {
+        let mut fixture = Fixture::new();
+        fixture.inline.context.budget.time_max = time_max;
+        let _far = connect(&fixture.conn.send_buffer).await;
+        fixture.conn.send_buffer.set_upcoming_work(UpcomingWork::Nothing);
+        assert!(!fixture.declines(Filter::new()));
+        assert_eq!(fixture.scheduler.is_idle(), is_finished, "{time_max:?}");
+    }
 }
 
 #[test]
