@@ -86,8 +86,13 @@ impl Resolved {
     /// once. Values are omitted because a mirror's URL may contain a secret.
     pub(crate) fn changed_since<'a>(&'a self, old: &'a Self) -> Vec<&'a str> {
         let keys = self.values.keys().chain(old.values.keys()).map(String::as_str);
-        let changed = keys.filter(|key| {
-            !["listen", "db"].contains(key) && self.values.get(*key) != old.values.get(*key)
+        let changed = keys.filter(|key| match *key {
+            "listen" | "db" => false,
+            // Unless these are set, what the store remembers applies instead of their defaults.
+            "auth.private_kinds" | "store.archive" if self.is_given(key) != old.is_given(key) => {
+                true
+            }
+            _ => self.values.get(*key) != old.values.get(*key),
         });
         let is_in_one = |table: &str| {
             table.contains('.')

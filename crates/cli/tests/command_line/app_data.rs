@@ -99,6 +99,16 @@ fn released_store_keeps_app_data_private_until_the_operator_follows_status() {
 }
 
 #[test]
+fn setting_that_overrides_the_store_with_its_default_value_counts_as_changed() {
+    let dir = released_store_with_app_data();
+    dir.write("a.toml", "");
+    let _relay = dir.serve("store --config a.toml");
+    dir.write("a.toml", &format!("{OPT_OUT}\nstore.archive = false"));
+    let report = dir.ok("reload --db store").stdout;
+    assert!(report.contains("changed: auth.private_kinds, store.archive;"), "{report}");
+}
+
+#[test]
 fn copies_of_a_released_store_keep_app_data_private_even_without_access_json() {
     let dir = released_store_with_app_data();
     for command in ["backup", "repair", "compact"] {
