@@ -195,9 +195,15 @@ fuzz-costs SECONDS="0":
     mkdir -p target/fuzz/corpus/costs
     cd crates/store && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none costs ../../target/fuzz/corpus/costs -- -max_total_time={{SECONDS}}
 
+# Fuzz the reader of the write-ahead journal, until interrupted or for SECONDS; needs cargo-fuzz, and is fastest with TMPDIR on a RAM disk
+[private]
+fuzz-journal SECONDS="0":
+    mkdir -p target/fuzz/corpus/journal
+    cd crates/store && RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none journal ../../target/fuzz/corpus/journal -- -max_total_time={{SECONDS}} -max_len=64
+
 # Run every fuzzer for SECONDS; needs cargo-fuzz
 [private]
-fuzz-all SECONDS="300": (fuzz-bip340 SECONDS) (fuzz-reconcile SECONDS) (fuzz-costs SECONDS)
+fuzz-all SECONDS="300": (fuzz-bip340 SECONDS) (fuzz-reconcile SECONDS) (fuzz-costs SECONDS) (fuzz-journal SECONDS)
     for target in json websocket deflate sha256 record; do crates/proto/fuzz/run.sh $target {{SECONDS}} || exit; done
 
 # Check Cargo.lock against the RustSec advisory database; needs cargo-audit (`cargo install --locked cargo-audit`). Offline: `just audit --no-fetch --db DIR`
