@@ -12,6 +12,7 @@ require_file() {
 
 require_file STRFRY_BIN "${STRFRY_BIN:-}"
 require_file NOSFRY_BIN "${NOSFRY_BIN:-}"
+require_file MAGNITUDE_RELAY_BIN "${MAGNITUDE_RELAY_BIN:-}"
 if [ -z "${STRFRY_BIN:-}" ] && [ ! -f target/release/strfry ] && ! command -v strfry >/dev/null; then
   echo "warning: strfry was not found, so it will not be measured. Build it from https://github.com/hoytech/strfry," \
     "then put it on PATH or set STRFRY_BIN=/path/to/strfry." >&2

@@ -72,7 +72,7 @@ class Nosfry(Relay):
         return None if find_program("nosfry") else "put nosfry on PATH, or set NOSFRY_BIN"
 
     def spawn(self) -> Process:
-        config = f"db.path = 'nosfry-db'\nrelay.bind = '127.0.0.1'\nrelay.port = {self.port}\n"
+        config = f"db.path = 'nosfry-db'\n[[relay.listen]]\naddress = '127.0.0.1:{self.port}'\n"
         (self.sandbox.directory / "nosfry.toml").write_text(config)
         return self.sandbox.spawn([str(find_program("nosfry")), "relay"])
 

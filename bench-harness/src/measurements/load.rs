@@ -30,7 +30,7 @@ pub fn run<'a>(
         Some((corpus, choice)) => prepare(bench, installed, corpus, choice)?,
         None => bench.empty_instance(installed)?,
     };
-    let mut words = run.load.split_whitespace();
+    let mut words = run.load.split([' ', ',']);
     let is_public = words.any(|word| installed.engine.public_cases.iter().any(|case| case == word));
     if scenario.private_kinds && !is_public {
         instance.make_kinds_private()?;

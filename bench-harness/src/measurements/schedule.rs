@@ -167,8 +167,10 @@ fn plan<'a>(
                 Kind::Sync => {
                     let only_source = scenario.source.as_deref().or(asked.source.as_deref());
                     let mut sinks = filter_by_name(&supported, asked.sink.as_deref());
-                    sinks.retain(|sink| round == 0 || asked.single_round_sink != Some(sink.name()));
-                    for source in filter_by_name(&supported, only_source) {
+                    sinks.retain(|it| round == 0 || !asked.single_round_sinks.contains(&it.name()));
+                    let mut sources = filter_by_name(&supported, only_source);
+                    sources.retain(|source| !asked.sinks_only.contains(&source.name()));
+                    for source in sources {
                         if let Some(reason) = source.engine.why_not_a_source() {
                             let relay = format!("{} as the source", source.name());
                             skip(&relay, &format!("unsupported: {reason}"));

@@ -36,10 +36,12 @@ pub fn run<'a>(
 
     let mut import = timed_row("import", corpus.id.events, &imported);
     import.figures.insert("bytes_per_event".to_owned(), store_bytes as f64 / held as f64);
-    if let Some(copy) = instance.compacted_copy()? {
-        let bytes = disk_bytes(copy.path())?;
-        import.figures.insert("compacted_bytes_per_event".to_owned(), bytes as f64 / held as f64);
-    }
+    let compacted_bytes = match instance.compacted_copy()? {
+        Some(copy) => disk_bytes(copy.path())?,
+        None => store_bytes,
+    };
+    let per_event = compacted_bytes as f64 / held as f64;
+    import.figures.insert("compacted_bytes_per_event".to_owned(), per_event);
     let mut export = timed_row("export", held, &exported);
     // Allow extra events: not every relay implements all deletion and expiry NIPs.
     let passed = held >= corpus.id.effective;

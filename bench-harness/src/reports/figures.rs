@@ -75,7 +75,7 @@ pub struct FiguresArgs {
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = section_names())]
     pub only: Vec<String>,
     /// How often each scenario is measured [default: three times for the README, except for strfry
-    /// as the sink of a million events; otherwise once]
+    /// and nosfry as the sinks of a million events; otherwise once]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub rounds: Option<u32>,
     /// Write the page and its pictures here, and leave README.md alone [default: docs/benchmarks]

@@ -96,6 +96,9 @@ pub struct SyncCommand {
     /// Appended to the command unless it only downloads.
     #[serde(default)]
     pub upload_flags: Vec<String>,
+    /// The exit code after a sync in which the command rejected events. The comparison of the stores
+    /// then decides whether it has lost any.
+    pub partial_exit_code: Option<i32>,
 }
 
 impl SyncCommand {

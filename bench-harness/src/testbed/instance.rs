@@ -295,7 +295,10 @@ impl<'a> Instance<'a> {
         let Some((download, import)) = sync.pipeline() else {
             let upload_flags = if direction == "down" { &[][..] } else { &sync.upload_flags };
             let command = [&sync.command, upload_flags, flags].concat();
-            return self.spawn("sync command", &command, &values, Stdio::null(), Stdio::null());
+            let mut process =
+                self.spawn("sync command", &command, &values, Stdio::null(), Stdio::null())?;
+            process.tolerated_exit_code = sync.partial_exit_code;
+            return Ok(process);
         };
         let (reader, writer) = io::pipe()?;
         let download = [download, flags].concat();

@@ -105,6 +105,7 @@ impl Launcher {
             stderr,
             launcher: self.clone(),
             producer: None,
+            tolerated_exit_code: None,
             first_client: None,
         })
     }
@@ -132,6 +133,8 @@ pub struct Process {
     launcher: Launcher,
     /// The first half of a pipeline, whose output is this process's input.
     pub(crate) producer: Option<Box<Process>>,
+    /// An exit code that [`Self::finish`] accepts besides 0.
+    pub(crate) tolerated_exit_code: Option<i32>,
     /// The connection from the readiness check, held open while the relay runs.
     pub first_client: Option<TcpStream>,
 }
@@ -212,7 +215,13 @@ impl Process {
             })
         })?;
         let seconds = start.elapsed().as_secs_f64();
-        ensure!(status.success(), "the {} failed: {status}\n{}", self.name, self.last_words());
+        let is_tolerated = self.tolerated_exit_code.is_some_and(|code| status.code() == Some(code));
+        ensure!(
+            status.success() || is_tolerated,
+            "the {} failed: {status}\n{}",
+            self.name,
+            self.last_words()
+        );
         if let Some(producer) = &mut self.producer {
             let has_exited = producer.succeeds_within(SHUTDOWN_TIMEOUT)?;
             ensure!(has_exited, "the {} exited before the {}", self.name, producer.name);

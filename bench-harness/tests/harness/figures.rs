@@ -124,6 +124,15 @@ fn readme_sync_table_drops_extra_columns_and_states_round_counts() {
 }
 
 #[test]
+fn caption_names_every_sink_that_ran_once() {
+    let mut rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
+    rows.push(sync_row("sync", "strfry", "nosfry", 0, 20.0));
+    rows.extend((0..3).map(|round| sync_row("sync", "strfry", "magnitude", round, 6.0)));
+    let readme = regenerate_readme("sync", &rows);
+    assert!(readme.contains("except that strfry and nosfry sinks ran once."), "{readme}");
+}
+
+#[test]
 fn second_mirroring_headline_compares_with_strfrys_faster_method() {
     for (seconds, method, cells) in
         [(30.0, "download", "20.0 | - | 10.0"), (90.0, "sync", "10.0 | - | 20.0")]
@@ -210,6 +219,31 @@ fn visit_that_magnitude_rejects_is_published_with_its_reason() {
         page.contains("\n`flotilla-space` failed on magnitude: too many sessions.\n"),
         "{page}"
     );
+}
+
+#[test]
+fn filter_that_magnitude_fails_is_left_out_of_the_means() {
+    let mut rows = Vec::new();
+    for scenario in ["query", "query-deflate"] {
+        for (relay, case, rate) in [
+            ("zeolite", "small", 200),
+            ("zeolite", "firehose", 50),
+            ("magnitude", "small", 100),
+            ("magnitude", "firehose", 0),
+        ] {
+            let mut row = sync_row(scenario, case, relay, 0, 1.0);
+            row["report"]["figures"] = json!({"answers_per_s": rate, "relay_cpu_us_per_answer": 1});
+            row["report"]["latencies"] = json!({"eose": {"p50_us": 1}, "count": {"p50_us": 1}});
+            if rate == 0 {
+                row["report"]["status"] = "error".into();
+                row["report"]["error"] = "events are missing".into();
+            }
+            rows.push(row);
+        }
+    }
+    let (_, page) = regenerate("query", &rows);
+    assert!(page.contains("| all 1 | plain: queries/s | 200 | 100 | 2.00 |\n"), "{page}");
+    assert_eq!(page.matches("`firehose` failed on magnitude: events are missing.").count(), 1);
 }
 
 #[test]

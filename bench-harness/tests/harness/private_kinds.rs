@@ -38,7 +38,7 @@ fn case_listed_as_public_disables_private_kinds_and_warns() {
     let scenario = "name = 'tiny'\ntitle = ''\ntimeout_s = 60\nrounds = 1\nanalysis = ''\n\
                     column = [{ head = 'events', value = 'figures.events' }]\n\
                     private_kinds = true\ncorpus = { shape = 'messenger', events = 100 }\n\
-                    [[run]]\nload = 'messenger --corpus {corpus} --only inbox --seconds 0'\n";
+                    [[run]]\nload = 'messenger --corpus {corpus} --only inbox,channel --seconds 0'\n";
     fs::write(rig.path("tiny.toml"), scenario).unwrap();
     assert_success(&rig.command(&["mine"]).output().unwrap());
     assert_eq!(fs::read_to_string(rig.path("seen")).unwrap(), "wraps: public");

@@ -177,6 +177,17 @@ fn upload_that_loses_one_event_fails_only_if_zeolite_runs_it() {
 }
 
 #[test]
+fn partial_exit_code_leaves_the_verdict_to_the_comparison_of_the_stores() {
+    for (sync, code) in [("cp $2 $1; exit 3", 0), ("exit 3", 1), ("cp $2 $1; exit 4", 1)] {
+        let rig = file_relays("cat", sync);
+        let file = rig.path("peer.toml");
+        fs::write(&file, fs::read_to_string(&file).unwrap() + "\npartial_exit_code = 3").unwrap();
+        let output = bench_file_relays(&rig, "--source peer --sink peer");
+        assert_eq!(output.status.code(), Some(code), "{sync}");
+    }
+}
+
+#[test]
 fn two_way_sync_does_not_expect_an_event_that_its_sender_removes() {
     let Some(_) = workspace_binary("zeolite-relay") else { return };
     // The first event vanishes once `ours` has more than 800, as it does after the sync.

@@ -24,9 +24,12 @@ pub struct SyncOptions {
     /// Puts a network link with this bandwidth in each direction between them, and counts the bytes on it
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub mbit_per_s: Option<u64>,
-    /// A relay that is only measured as a sink in the first round.
+    /// Relays that are only measured as sinks in the first round.
     #[arg(skip)]
-    pub single_round_sink: Option<&'static str>,
+    pub single_round_sinks: &'static [&'static str],
+    /// Relays that are not measured as sources.
+    #[arg(skip)]
+    pub sinks_only: &'static [&'static str],
     /// Only measure pairings with this relay as the source
     #[arg(long, value_name = "NAME")]
     pub source: Option<String>,

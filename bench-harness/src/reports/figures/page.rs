@@ -13,9 +13,9 @@ use crate::data::results::Results;
 use crate::data::scenario::Scenario;
 use crate::data::text_table::TextTable;
 use crate::reports::plot;
-use crate::reports::result_groups::{Group, corpus_of, groups};
+use crate::reports::result_groups::{Group, corpus_of, distinct, groups};
 use crate::testbed::args::{CommonArgs, defaults};
-use crate::testbed::engine::{STRFRY, ZEOLITE};
+use crate::testbed::engine::ZEOLITE;
 use crate::testbed::memory_lock::STORE_LOCKED_PARAM;
 
 pub(super) const TEMPLATE: &str = include_str!("../../../figures.md.in");
@@ -41,11 +41,14 @@ pub(super) fn checked_groups(results: &Results) -> anyhow::Result<Vec<Group<'_>>
     // A sync's case name is its source relay. Drop sources that the page doesn't cover.
     let is_engine = |name: &str| results.info.engines.iter().any(|engine| engine.name == name);
     groups.retain(|group| RELAYS.contains(&group.case) || !is_engine(group.case));
-    // The open-loop workloads may overload another relay, `strfry download` may lose its connection, and
-    // Magnitude allows fewer NIP-77 sessions than Flotilla opens. The page reports those failures.
+    // The page reports these failures instead of failing itself.
     let may_fail = |group: &Group<'_>| match group.scenario {
+        // An open-loop workload may overload a relay, and `strfry download` may lose its connection.
         DISK_SCENARIO | "sync-paged" => group.engine != ZEOLITE,
+        // Magnitude allows fewer NIP-77 sessions than Flotilla opens.
         "apps" => group.engine == MAGNITUDE && group.case.contains("flotilla-space"),
+        // It also hides gift wraps from a filter without kinds, but counts them toward its limit.
+        "query" | "query-deflate" => group.engine == MAGNITUDE && group.case == "firehose",
         _ => false,
     };
     for group in groups.iter().filter(|group| !may_fail(group)) {
@@ -110,19 +113,26 @@ fn describe_failures(groups: &[Group<'_>]) -> String {
             _ => Some(format!("\n`{case}` failed on {engine}: {failure}.")),
         }
     });
-    lines.collect()
+    let lines: Vec<String> = lines.collect();
+    distinct(lines.iter().map(String::as_str)).concat()
 }
 
 /// Returns a sentence stating how many rounds a section's values are based on.
 fn describe_rounds(groups: &[Group<'_>]) -> String {
     let most = groups.iter().map(Group::rounds).max().unwrap_or(0);
-    let expected = |group: &Group<'_>| if group.engine == STRFRY { 1 } else { most };
+    let has_rounds = |relay: &str, rounds| {
+        let mut own = groups.iter().filter(|group| group.engine == relay).peekable();
+        own.peek().is_some() && own.all(|group| group.rounds() == rounds)
+    };
+    let once: Vec<&str> = RELAYS.into_iter().filter(|relay| has_rounds(relay, 1)).collect();
+    let is_regular = |group: &Group<'_>| group.rounds() == most || once.contains(&group.engine);
     if most == 1 {
         "Each value comes from a single round.".to_owned()
     } else if groups.iter().all(|group| group.rounds() == most) {
         format!("Each value is the median of {most} rounds.")
-    } else if groups.iter().all(|group| group.rounds() == expected(group)) {
-        format!("Each value is the median of {most} rounds, except that strfry sinks ran once.")
+    } else if groups.iter().all(is_regular) {
+        let sinks = once.join(" and ");
+        format!("Each value is the median of {most} rounds, except that {sinks} sinks ran once.")
     } else {
         "The number of rounds differs between the scenarios; see their commands.".to_owned()
     }

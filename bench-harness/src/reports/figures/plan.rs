@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 
 use super::tables::{NOSFRY, NULL_SERVER};
-use crate::data::scenario::{self, GROWTH_SCENARIO, Kind, Scenario};
+use crate::data::scenario::{self, GROWTH_SCENARIO, Scenario};
 use crate::measurements::collect::simulation::SimulateCollectArgs;
 use crate::measurements::collect::{self, CollectArgs};
 use crate::measurements::members::{self, MembersArgs};
@@ -82,7 +82,7 @@ const SCENARIO_PLAN: &[(&str, &str, Option<u64>, u32)] = &[
     ("query", "query-deflate", Some(100_000), 1),
     ("sync", "sync", Some(MILLION), README_ROUNDS),
     ("sync", "sync-paged", Some(MILLION), README_ROUNDS),
-    ("sync-running", RUNNING_SINK_SCENARIO, Some(MILLION), 1),
+    ("sync-running", RUNNING_SINK_SCENARIO, Some(100_000), 1),
     ("first-copy", FIRST_COPY_SCENARIO, Some(MILLION), 1),
     ("sync-up", UPLOAD_SCENARIO, Some(100_000), 1),
     ("reconcile", SMALL_RECONCILE_SCENARIO, Some(100_000), 1),
@@ -131,11 +131,8 @@ pub(super) fn measure_scenarios(
     let scenarios = scenarios(section)?;
     let names: Vec<String> = scenarios.iter().map(|one| one.name.clone()).collect();
     let mut common = CommonArgs { out: Some(out.to_owned()), ..common.clone() };
-    if scenarios.iter().any(|scenario| scenario.kind == Kind::Sync) {
-        // nosfry has no sync command.
-        common.engine.retain(|name| name != NOSFRY);
-    }
-    let mut setup = SyncOptions::default();
+    // Each further source would add a sync into every sink.
+    let mut setup = SyncOptions { sinks_only: &[NOSFRY], ..SyncOptions::default() };
     match section {
         "fanout" => {
             common.engine_file.push(NULL_SERVER_FILE.into());
@@ -143,8 +140,8 @@ pub(super) fn measure_scenarios(
         }
         // strfry has no work left after a sync, so its figures are those of `sync`.
         FIRST_COPY_SCENARIO => setup.sink = Some(ZEOLITE.to_owned()),
-        // strfry takes several minutes to receive a million events.
-        "sync" if common.rounds.is_none() => setup.single_round_sink = Some(STRFRY),
+        // These take several minutes to receive a million events.
+        "sync" if common.rounds.is_none() => setup.single_round_sinks = &[STRFRY, NOSFRY],
         SLOW_SYNC_SCENARIO | SLOW_PAGED_SCENARIO => {
             setup.round_trip_ms = Some(ROUND_TRIP_MS);
             setup.mbit_per_s = Some(MBIT_PER_S);

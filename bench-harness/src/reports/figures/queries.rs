@@ -78,7 +78,7 @@ pub(super) fn repeated_filters(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTabl
         TextTable::new([&["filters", "measure"], &plain.relays[..], &["ratio"]].concat(), 2);
     let mut lost = Vec::new();
     for (load, rows, metrics) in loads {
-        let rows = rows.with_metric(QUERY_RATE);
+        let rows = rows.with_metric(QUERY_RATE).without_failed_cases();
         for &metric in metrics {
             let names = |filters| vec![filters, format!("{load}: {}", metric.heading)];
             table.push([names(format!("all {}", rows.cases.len())), rows.cells(metric)?].concat());

@@ -88,6 +88,13 @@ impl<'a> Rows<'a> {
         rows
     }
 
+    /// Drops the cases that a relay has failed, so that means can include every relay.
+    pub(super) fn without_failed_cases(mut self) -> Self {
+        let failed = self.groups.iter().filter(|group| group.failure().is_some());
+        self.cases.retain(|case| failed.clone().all(|group| group.case != *case));
+        self
+    }
+
     /// The size of the corpus, formatted for a table.
     pub(super) fn events(&self) -> String {
         number(corpus_of(&self.groups).map_or(0, |corpus| corpus.events) as f64, 0)
