@@ -103,7 +103,7 @@ fn setting_that_overrides_the_store_with_its_default_value_counts_as_changed() {
     let dir = released_store_with_app_data();
     dir.write("a.toml", "");
     let _relay = dir.serve("store --config a.toml");
-    dir.write("a.toml", &format!("{OPT_OUT}\nstore.archive = false"));
+    dir.write("a.toml", format!("{OPT_OUT}\nstore.archive = false"));
     let report = dir.ok("reload --db store").stdout;
     assert!(report.contains("changed: auth.private_kinds, store.archive;"), "{report}");
 }
