@@ -74,8 +74,10 @@ impl Phrase {
 
     /// Whether the event contains this word as a related form, or as part of a compound word.
     pub(crate) fn has_word_variant_in(&self, fields: &Fields) -> bool {
+        // Parts have no positions, so a form of several words cannot match among them.
+        let mut words = self.forms.iter().filter(|form| form.as_word().is_some());
         self.forms.iter().skip(1).any(|form| fields.text.contains(form))
-            || self.forms.iter().any(|form| fields.parts.contains(form))
+            || words.any(|word| fields.parts.contains(word))
     }
 
     /// The maximum number of passes over an event's text needed to match this phrase.

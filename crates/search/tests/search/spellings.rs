@@ -6,7 +6,7 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde_json::{Value, json};
 use zeolite_search::ExactSearch;
-use zeolite_testkit::{Factory, TestRng, for_seeds, id_of, ids_of};
+use zeolite_testkit::{Factory, TestRng, for_seeds, for_seeds_including, id_of, ids_of};
 
 use crate::matching::{Case, check_cases, is_live_match};
 use crate::{Fixture, TIME, parse, request};
@@ -163,6 +163,14 @@ fn half_space_divides_a_word_into_parts() {
 }
 
 #[test]
+fn half_space_in_a_query_does_not_join_the_parts_of_compound_words() {
+    check_cases(&[
+        ("MyLaptop and BagShop", &["laptop", "bag"], &["laptop\u{200c}bag"]),
+        ("MyLaptop\u{200c}ها", &["laptop", "mylaptop\u{200c}ها"], &["laptop\u{200c}ها"]),
+    ]);
+}
+
+#[test]
 fn words_are_found_with_and_without_the_definite_article() {
     check_cases(&ARTICLE_CASES);
 }
@@ -243,7 +251,7 @@ fn random_words(rng: &mut TestRng) -> Vec<String> {
 
 #[test]
 fn any_run_of_words_copied_from_a_note_finds_it() {
-    for_seeds(2, |rng| {
+    for_seeds_including(&[2_819_380_548], 2, |rng| {
         let mut factory = Factory::unsigned(1);
         let texts: Vec<_> = (0..60).map(|_| random_words(rng)).collect();
         let notes: Vec<_> =
