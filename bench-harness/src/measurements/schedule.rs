@@ -14,7 +14,7 @@ use crate::data::results::{
 use crate::data::scenario::{GROWTH_SCENARIO, Kind, Run, SHORT, Scenario};
 use crate::testbed::args::CommonArgs;
 use crate::testbed::bench::{Bench, progress_bar};
-use crate::testbed::engine::{self, Installed};
+use crate::testbed::engine::{self, Installed, STRFRY};
 use crate::testbed::process::{Launcher, MemoryLimit};
 
 /// Rough duration of a measurement on two cores, including setup. Used for the time estimate.
@@ -166,8 +166,6 @@ fn plan<'a>(
                 }
                 Kind::Sync => {
                     let only_source = scenario.source.as_deref().or(asked.source.as_deref());
-                    let mut sinks = filter_by_name(&supported, asked.sink.as_deref());
-                    sinks.retain(|it| round == 0 || !asked.single_round_sinks.contains(&it.name()));
                     let mut sources = filter_by_name(&supported, only_source);
                     sources.retain(|source| !asked.sinks_only.contains(&source.name()));
                     for source in sources {
@@ -176,7 +174,11 @@ fn plan<'a>(
                             skip(&relay, &format!("unsupported: {reason}"));
                             continue;
                         }
-                        for &sink in &sinks {
+                        let mut sinks = filter_by_name(&supported, asked.sink.as_deref());
+                        if round > 0 || source.name() != STRFRY {
+                            sinks.retain(|sink| !asked.slow_sinks.contains(&sink.name()));
+                        }
+                        for sink in sinks {
                             let pair = [source.name(), sink.name()].join(" → ");
                             match sync_setup(scenario, asked, source, sink) {
                                 Some(setup) => add(sink, Task::SyncFrom(source, setup)),

@@ -24,9 +24,9 @@ pub struct SyncOptions {
     /// Puts a network link with this bandwidth in each direction between them, and counts the bytes on it
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000))]
     pub mbit_per_s: Option<u64>,
-    /// Relays that are only measured as sinks in the first round.
+    /// Sinks that are only measured in the first round, and with strfry as the source.
     #[arg(skip)]
-    pub single_round_sinks: &'static [&'static str],
+    pub slow_sinks: &'static [&'static str],
     /// Relays that are not measured as sources.
     #[arg(skip)]
     pub sinks_only: &'static [&'static str],

@@ -140,8 +140,8 @@ pub(super) fn measure_scenarios(
         }
         // strfry has no work left after a sync, so its figures are those of `sync`.
         FIRST_COPY_SCENARIO => setup.sink = Some(ZEOLITE.to_owned()),
-        // These take several minutes to receive a million events.
-        "sync" if common.rounds.is_none() => setup.single_round_sinks = &[STRFRY, NOSFRY],
+        // These take several minutes to receive a million events, whatever the source.
+        "sync" if common.rounds.is_none() => setup.slow_sinks = &[STRFRY, NOSFRY],
         SLOW_SYNC_SCENARIO | SLOW_PAGED_SCENARIO => {
             setup.round_trip_ms = Some(ROUND_TRIP_MS);
             setup.mbit_per_s = Some(MBIT_PER_S);
