@@ -71,7 +71,7 @@ pub struct FiguresArgs {
     #[arg(long, requires = "from")]
     pub retry: bool,
     /// Renew only these sections, in this order, and leave the others as they are.
-    /// The sections from `messenger` on are not on the page, and only get a report
+    /// The sections from `simple` on are not on the page, and only get a report
     #[arg(long, value_name = "NAME,..", value_delimiter = ',', value_parser = section_names())]
     pub only: Vec<String>,
     /// How often each scenario is measured [default: three times for the README, except for strfry

@@ -91,7 +91,7 @@ fn section_from_another_run_is_named_with_its_own_commit() {
 
 #[test]
 fn section_that_is_not_on_the_page_leaves_it_unchanged() {
-    for section in ["messenger", "search"] {
+    for section in ["simple", "inbox", "messenger", "search"] {
         let (readme, page) = regenerate(section, &[]);
         assert!(readme == README && page == PAGE, "{section}");
     }
@@ -112,7 +112,7 @@ fn sync_rows(download: Value) -> Vec<Value> {
 fn readme_sync_table_drops_extra_columns_and_states_round_counts() {
     let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
     let (readme, page) = regenerate("sync", &rows);
-    let headline = "| higher | 200 | 10.0 | - | - | 20.0 | 1 |\n";
+    let headline = "| higher | 200 | 10.0 | - | 20.0 | 1 |\n";
     assert!(page.contains(headline) && !readme.contains(headline), "{page}");
     for expected in [
         "median of 3 rounds, except that strfry sinks ran once.",
@@ -135,7 +135,7 @@ fn caption_names_every_sink_that_ran_once() {
 #[test]
 fn second_mirroring_headline_compares_with_strfrys_faster_method() {
     for (seconds, method, cells) in
-        [(30.0, "download", "20.0 | - | - | 10.0"), (90.0, "sync", "10.0 | - | - | 20.0")]
+        [(30.0, "download", "20.0 | - | 10.0"), (90.0, "sync", "10.0 | - | 20.0")]
     {
         let rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, seconds));
         let (_, page) = regenerate("sync", &rows);
@@ -251,57 +251,6 @@ fn upload_section_names_its_direction() {
     let (_, page) = regenerate("sync-up", &[sync_row("sync-up", "strfry", "zeolite", 0, 2.0)]);
     assert!(page.contains("just bench-sync 700 --direction up --rounds 1"), "{page}");
     assert!(page.contains("| strfry → zeolite | NIP-77, upload | 600 |"), "{page}");
-}
-
-#[test]
-fn sync_table_has_no_row_for_a_pairing_that_did_not_run() {
-    let mut rows = sync_rows(sync_row("sync-paged", "strfry", "strfry", 0, 30.0));
-    rows.push(sync_row("sync", "zeolite", "zeolite", 0, 2.0));
-    rows.push(sync_row("sync", "strfry", "nosfry", 0, 20.0));
-    let readme = regenerate_readme("sync", &rows);
-    assert!(readme.contains("| strfry → nosfry | NIP-77 | 600 | 20.0 |"), "{readme}");
-    assert!(!readme.contains("zeolite → nosfry"), "{readme}");
-}
-
-#[test]
-fn running_sink_section_shows_its_clients_latency() {
-    let mut row = sync_row("sync-running", "zeolite", "zeolite", 0, 2.0);
-    row["report"]["figures"]["ok_p99_ms"] = 5.into();
-    row["report"]["figures"]["delivery_p99_ms"] = 4.into();
-    let (_, page) = regenerate("sync-running", &[row]);
-    assert!(page.contains("just bench-sync 700 --running --source zeolite --rounds 1"), "{page}");
-    assert!(page.contains("| NIP-77 | 600 | 0 | 2.00 | 300 | 5.00 | 4.00 |\n"), "{page}");
-}
-
-fn query_row(scenario: &str, case: &str, relay: &str, cpu: u32) -> Value {
-    let mut row = sync_row(scenario, case, relay, 0, 1.0);
-    row["report"]["figures"] = json!({"cpu_us_per_query": cpu, "floor_us_per_query": 1});
-    // The generator's own mean is the only row without a count of events.
-    if case != "geometric mean" {
-        row["report"]["figures"]["events"] = 0.into();
-    }
-    row
-}
-
-#[test]
-fn readme_shows_the_simple_queries_even_if_a_peer_is_ahead() {
-    let mut rows = Vec::new();
-    for (case, cpu) in [("id", 10), ("no-match", 40), ("geometric mean", 20)] {
-        rows.push(query_row("simple", case, "zeolite", cpu));
-        rows.push(query_row("simple", case, "magnitude", cpu / 2));
-    }
-    let headline = "| Queries on 700 events: 2 simple filters, uncompressed \
-        | relay CPU per request in µs, geometric mean | lower | 20.0 | - | - | 10.0 | 0.50 | 1 |";
-    let readme = regenerate_readme("simple", &rows);
-    assert!(readme.contains(headline), "{readme}");
-}
-
-#[test]
-fn inbox_table_compares_cpu_time_beside_the_floor() {
-    let rows = [("zeolite", 30), ("nosfry", 90), ("magnitude", 60)]
-        .map(|(relay, cpu)| query_row("inbox", "inbox-sync", relay, cpu));
-    let (_, page) = regenerate("inbox", &rows);
-    assert!(page.contains("| `inbox-sync` | 30.0 | 90.0 | 60.0 | 2.00 | 1.00 |\n"), "{page}");
 }
 
 #[test]
@@ -546,7 +495,7 @@ fn failed_section_does_not_block_updating_others() {
     let changed: Vec<&str> = pairs.filter(|(new, old)| new != old).map(|(new, _)| new).collect();
     let [top, apps] = changed[..] else { panic!("{changed:?}") };
     let mean = "| Queries on 0 events: 2 typical app requests, uncompressed \
-                | relay CPU per request in µs, geometric mean | lower | 10.0 | 100 | 84.9 | - | 8.49 | 1 |";
+                | relay CPU per request in µs, geometric mean | lower | 10.0 | 100 | 84.9 | 8.49 | 1 |";
     assert!(top.contains(mean) && top.contains("| Mirroring: "), "{top}");
     assert!(top.contains("`apps`: Measured on 2030-01-02 at commit abc"), "{top}");
     assert!(apps.starts_with("Queries from memory") && !apps.contains('{'), "{apps}");
@@ -597,7 +546,7 @@ fn section_from_run_command_states_corpus_size_and_omits_extra_relays() {
     assert_success(&figures.output().unwrap());
     let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
     for expected in [
-        "geometric mean | lower | 2.00 | 8.00 | - | - | 4.00 | 1 |",
+        "geometric mean | lower | 2.00 | 8.00 | - | 4.00 | 1 |",
         "--events 700 --corpus classic-v2 --rounds 1 --engine zeolite,strfry\n",
         "| strfry | 900 | 180 | 0.50 | 250 |",
     ] {

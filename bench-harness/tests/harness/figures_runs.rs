@@ -65,8 +65,8 @@ fn page_has_every_section_and_names_one_machine_commit_and_version_of_each_relay
     }
     assert_eq!(PAGE.matches(" at commit ").count(), 1, "run `just figures` without --only");
     let (_, relays) = PAGE.lines().find_map(|line| line.split_once(" Relays: ")).unwrap();
-    for relay in ["zeolite", "strfry", "nosfry", "magnitude"] {
-        assert_eq!(relays.to_lowercase().matches(relay).count(), 1, "{relays}");
+    for relay in ["zeolite", "strfry", "nosfry"] {
+        assert_eq!(relays.matches(relay).count(), 1, "{relays}");
     }
 }
 
@@ -138,7 +138,7 @@ fn resumed_run_publishes_a_finished_section_without_measuring_it_again() {
     fs::create_dir(rig.path("out/store-cache")).unwrap();
     assert_success(&measure(&rig, &["--only", "apps"]));
     let page = fs::read_to_string(rig.path("docs").join("README.md")).unwrap();
-    assert!(page.contains("| lower | 10.0 | 100 | 84.9 | - | 8.49 | 1 |"), "{page}");
+    assert!(page.contains("| lower | 10.0 | 100 | 84.9 | 8.49 | 1 |"), "{page}");
     assert!(!rig.path("out/store-cache").exists());
 }
 

@@ -4,7 +4,7 @@ use anyhow::Context;
 
 use super::larger_than_ram::MEAN_EOSE;
 use super::plan::DISK_APPS_SCENARIO;
-use super::queries::{CPU, EVENTS, requests};
+use super::queries::{CPU, requests};
 use super::tables::{Metric, RATE, RELAYS, Rows, rounded, rounded_or_dash};
 use super::writes::{ONE_AT_A_TIME_CASE, PUBLISH_CASE, RATE_UNTIL_IDLE};
 use crate::data::text_table::TextTable;
@@ -16,7 +16,6 @@ pub(super) type Headline = Vec<String>;
 
 const LABELS: [&str; 3] = ["workload", "measure", "better"];
 
-const QUERY_MEASURE: &str = "relay CPU per request in µs, geometric mean";
 const SYNC_MEASURE: &str = "events/s, excluding search indexing";
 
 /// Builds the summary table, without the relays that took no part.
@@ -39,21 +38,15 @@ pub(super) fn lines(run: &[Group<'_>], rows: &Rows<'_>) -> anyhow::Result<Vec<He
     let events = rows.events();
     let line = match rows.scenario {
         "apps" => {
+            let text = "relay CPU per request in µs, geometric mean";
             let modes = requests(rows).into_iter().zip(["compressed", "uncompressed"]);
             let lines = modes.map(|(rows, mode)| {
                 let count = rows.cases.len();
                 let workload =
                     format!("Queries on {events} events: {count} typical app requests, {mode}");
-                line(&workload, &rows, CPU, QUERY_MEASURE)
+                line(&workload, &rows, CPU, text)
             });
             return lines.collect();
-        }
-        "simple" => {
-            let rows = rows.with_metric(EVENTS);
-            let count = rows.cases.len();
-            let workload =
-                format!("Queries on {events} events: {count} simple filters, uncompressed");
-            line(&workload, &rows, CPU, QUERY_MEASURE)
         }
         "publish" => {
             let text = "events/s, including search indexing";
@@ -95,7 +88,7 @@ fn against_fastest_method<'a>(mut rows: Rows<'a>, paged: &Rows<'a>) -> anyhow::R
         rows.groups.push(download);
         method = "`download`";
     }
-    let workload = format!("Mirroring: the same, with strfry's fastest method, {method}");
+    let workload = format!("Mirroring: the same, against strfry's fastest method, {method}");
     line(&workload, &rows, RATE, SYNC_MEASURE)
 }
 

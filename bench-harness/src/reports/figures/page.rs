@@ -4,8 +4,8 @@ use anyhow::{Context, bail, ensure};
 
 use super::headlines::{self, Headline};
 use super::plan::{
-    DISK_APPS_SCENARIO, DISK_SCENARIO, MBIT_PER_S, ROUND_TRIP_MS, RUNNING_SINK_SCENARIO,
-    SLOW_PAGED_SCENARIO, SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
+    DISK_APPS_SCENARIO, DISK_SCENARIO, MBIT_PER_S, ROUND_TRIP_MS, SLOW_PAGED_SCENARIO,
+    SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
 };
 use super::provenance::Provenance;
 use super::tables::{MAGNITUDE, NULL_SERVER, RELAYS, Rows};
@@ -49,8 +49,6 @@ pub(super) fn checked_groups(results: &Results) -> anyhow::Result<Vec<Group<'_>>
         "apps" => group.engine == MAGNITUDE && group.case.contains("flotilla-space"),
         // It also hides gift wraps from a filter without kinds, but counts them toward its limit.
         "query" | "query-deflate" => group.engine == MAGNITUDE && group.case == "firehose",
-        // And it rejects a deletion request if another one that names it has arrived first.
-        UPLOAD_SCENARIO => group.engine == MAGNITUDE,
         _ => false,
     };
     for group in groups.iter().filter(|group| !may_fail(group)) {
@@ -152,7 +150,6 @@ fn command(scenario: &Scenario, rows: &Rows<'_>) -> String {
              --round-trip-ms {ROUND_TRIP_MS} --mbit-per-s {MBIT_PER_S}"
         ),
         (UPLOAD_SCENARIO, Some(events)) => format!("bench-sync {events} --direction up"),
-        (RUNNING_SINK_SCENARIO, Some(events)) => format!("bench-sync {events} --running"),
         (SMALL_RECONCILE_SCENARIO, Some(events)) => format!("bench reconcile --events {events}"),
         (name @ (DISK_SCENARIO | DISK_APPS_SCENARIO), Some(events)) => {
             format!("bench {name} --out DIR --events {events}")
@@ -160,7 +157,7 @@ fn command(scenario: &Scenario, rows: &Rows<'_>) -> String {
         (name, Some(events)) => format!("bench {name} --events {events}"),
         (name, None) => format!("bench {name}"),
     };
-    if let ("sync" | RUNNING_SINK_SCENARIO, [source]) = (rows.scenario, &rows.cases[..]) {
+    if let ("sync", [source]) = (rows.scenario, &rows.cases[..]) {
         recipe += &format!(" --source {source}");
     }
     let has_own_shape = scenario.corpus.as_ref().is_some_and(|choice| choice.shape.is_some());

@@ -29,7 +29,7 @@ pub(super) const SLOW_PAGED_SCENARIO: &str = "sync-slow-paged";
 pub(super) const UPLOAD_SCENARIO: &str = "sync-up";
 
 /// The scenario `sync` with `--running`.
-pub(super) const RUNNING_SINK_SCENARIO: &str = "sync-running";
+const RUNNING_SINK_SCENARIO: &str = "sync-running";
 
 /// The scenario `reconcile` with a smaller corpus.
 pub(super) const SMALL_RECONCILE_SCENARIO: &str = "reconcile-small";
@@ -78,8 +78,6 @@ const SCENARIO_PLAN: &[(&str, &str, Option<u64>, u32)] = &[
     ("sync-slow", SLOW_SYNC_SCENARIO, Some(10_000), 1),
     ("sync-slow-paged", SLOW_PAGED_SCENARIO, Some(10_000), 1),
     ("apps", "apps", Some(200_000), README_ROUNDS),
-    ("simple", "simple", Some(200_000), README_ROUNDS),
-    ("inbox", "inbox", None, 1),
     ("query", "query", Some(100_000), 1),
     ("query", "query-deflate", Some(100_000), 1),
     ("sync", "sync", Some(MILLION), README_ROUNDS),
@@ -92,6 +90,8 @@ const SCENARIO_PLAN: &[(&str, &str, Option<u64>, u32)] = &[
     ("disk-apps", DISK_APPS_SCENARIO, Some(LARGER_THAN_RAM_EVENTS), README_ROUNDS),
     ("disk", DISK_SCENARIO, Some(LARGER_THAN_RAM_EVENTS), 1),
     ("growth", GROWTH_SCENARIO, None, 1),
+    ("simple", "simple", Some(200_000), README_ROUNDS),
+    ("inbox", "inbox", None, 1),
     ("messenger", "messenger", Some(200_000), 2),
     ("search", "search", None, 1),
 ];

@@ -1,4 +1,4 @@
-//! Result tables for queries: app requests, simple queries, inboxes and repeated filters.
+//! Result tables for queries: app requests and repeated filters.
 
 use super::tables::{Metric, Rows, rounded};
 use crate::data::text_table::TextTable;
@@ -9,7 +9,6 @@ use crate::testbed::engine::ZEOLITE;
 const DEFLATE_SUFFIX: &str = " deflate";
 
 pub(super) const CPU: Metric = Metric::new("relay CPU, us", "figures.cpu_us_per_query");
-pub(super) const EVENTS: Metric = Metric::new("events", "figures.events");
 const BASELINE_CPU: Metric = Metric::new("floor", "figures.floor_us_per_query");
 const KB_SENT: Metric = Metric::thousands("kB sent", "figures.bytes_per_answer");
 const VISIT_CPU: Metric = Metric::thousands("relay CPU, ms", "figures.cpu_us_per_visit");
@@ -25,7 +24,7 @@ const COUNT_LATENCY: Metric = Metric::thousands("p50, ms", "latencies.count.p50_
 /// Selects the single-request cases of `apps`, as `[compressed, uncompressed]`.
 pub(super) fn requests<'a>(apps: &Rows<'a>) -> [Rows<'a>; 2] {
     let visits = apps.with_metric(VISIT_CPU).cases;
-    let requests = apps.with_metric(EVENTS).cases.into_iter();
+    let requests = apps.with_metric(Metric::new("events", "figures.events")).cases.into_iter();
     let (compressed, plain): (Vec<&str>, Vec<&str>) = requests
         .filter(|case| !visits.contains(case))
         .partition(|case| case.ends_with(DEFLATE_SUFFIX));
@@ -50,16 +49,6 @@ pub(super) fn apps(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
             VISIT_BASELINE_CPU,
         )?,
     ])
-}
-
-pub(super) fn simple(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let rows = Rows::of(run, "simple").with_metric(EVENTS);
-    Ok(vec![add_baseline_column(rows.compare_with_mean(&[CPU])?, &rows, BASELINE_CPU)?])
-}
-
-pub(super) fn inboxes(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let rows = Rows::of(run, "inbox").with_metric(CPU);
-    Ok(vec![add_baseline_column(rows.compare(&[CPU])?, &rows, BASELINE_CPU)?])
 }
 
 /// Appends the `floor` column: the CPU time of a server that only transfers the same bytes.

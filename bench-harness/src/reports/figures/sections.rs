@@ -60,12 +60,9 @@ pub(super) const SECTIONS: &[Section] = &[
     section("sync-slow", "## Mirroring over a slow network link", Scenarios(writes::slow_link)),
     section("sync-slow-paged", "### With lifted limits", Scenarios(writes::slow_link_paged)),
     section("apps", "## Queries from memory", Scenarios(queries::apps)),
-    section("simple", "### Simple queries", Scenarios(queries::simple)),
-    section("inbox", "### Inboxes", Scenarios(queries::inboxes)),
     section("query", "### Repeated filters", Scenarios(queries::repeated_filters)),
     section("sync", "## Mirroring", Scenarios(writes::mirroring)),
     section("first-copy", "### Including the search index", Scenarios(writes::first_copy)),
-    section("sync-running", "### Into a running relay", Scenarios(writes::running_sink)),
     section("sync-up", "## Uploading", Scenarios(writes::upload)),
     section("reconcile", "## Reconciling a nearly full sink", Scenarios(writes::reconcile)),
     section("disk-apps", "## Queries on a store larger than RAM", Scenarios(larger_than_ram::apps)),
@@ -79,8 +76,11 @@ pub(super) const SECTIONS: &[Section] = &[
 
 /// Report-only benchmarks that `--only` accepts.
 pub(super) const REPORT_ONLY_SECTIONS: &[Section] = &[
+    section("simple", "", ReportOnly),
+    section("inbox", "", ReportOnly),
     section("messenger", "", ReportOnly),
     section("search", "", ReportOnly),
+    section("sync-running", "", ReportOnly),
     section("collecting", "", Collecting),
     section("members", "", Members),
 ];

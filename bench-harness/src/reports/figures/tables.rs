@@ -186,8 +186,7 @@ impl<'a> Rows<'a> {
         Ok(grid)
     }
 
-    /// Builds a table with metric columns, and a row for each relay that ran a case, labelled by
-    /// `names`.
+    /// Builds a table with one row per case and relay, labelled by `names`, and metric columns.
     pub(super) fn table_by_case_and_relay<const N: usize>(
         &self,
         headings: [&str; N],
@@ -199,9 +198,6 @@ impl<'a> Rows<'a> {
             TextTable::new(headings.into_iter().chain(metrics.iter().map(|one| one.heading)), N);
         for case in &self.cases {
             for relay in &self.relays {
-                if *relay != ZEOLITE && self.group(case, relay).is_none() {
-                    continue;
-                }
                 let mut cells = names(case, relay).to_vec();
                 for metric in metrics {
                     cells.push(match (self.value(case, relay, *metric), metric.if_missing) {

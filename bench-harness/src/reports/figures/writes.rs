@@ -1,8 +1,8 @@
 //! Result tables for publishing, importing and mirroring.
 
 use super::plan::{
-    FIRST_COPY_SCENARIO, RUNNING_SINK_SCENARIO, SLOW_PAGED_SCENARIO, SLOW_SYNC_SCENARIO,
-    SMALL_RECONCILE_SCENARIO, UPLOAD_SCENARIO,
+    FIRST_COPY_SCENARIO, SLOW_PAGED_SCENARIO, SLOW_SYNC_SCENARIO, SMALL_RECONCILE_SCENARIO,
+    UPLOAD_SCENARIO,
 };
 use super::tables::{MEMORY, Metric, RATE, Rows, SECONDS};
 use crate::data::text_table::TextTable;
@@ -75,16 +75,6 @@ pub(super) fn mirroring(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
 pub(super) fn first_copy(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
     let rows = Rows::of(run, FIRST_COPY_SCENARIO);
     Ok(vec![sync_pairs_table(&rows, "default", &UNTIL_IDLE_METRICS)?])
-}
-
-pub(super) fn running_sink(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
-    let metrics = [
-        SECONDS,
-        RATE,
-        Metric::new("client's `OK` p99, ms", "figures.ok_p99_ms"),
-        Metric::new("delivery p99, ms", "figures.delivery_p99_ms"),
-    ];
-    Ok(vec![sync_pairs_table(&Rows::of(run, RUNNING_SINK_SCENARIO), "NIP-77", &metrics)?])
 }
 
 pub(super) fn upload(run: &[Group<'_>]) -> anyhow::Result<Vec<TextTable>> {
